@@ -103,7 +103,9 @@ def problem(response: Response) -> tuple[int, str]:
 class Client:
     """A connection to a site. `work` lets the nodes behind the site do all that they can."""
 
-    def __init__(self, site: Site, address: str = "", work: Callable[[], object] = int) -> None:
+    def __init__(
+        self, site: Site, address: str = "", work: Callable[[], object] = lambda: None
+    ) -> None:
         self._work = work
         self.wire = Wire()
         if address:

@@ -61,7 +61,7 @@ _S3_NAMES: dict[str, str] = {
 
 
 @attrs.define(eq=False)
-class Gate:
+class AccessGate:
     """The access control of a node's ports for clients, for `access: keys`.
 
     It is a `dynamo.http.gate.Gate`. The S3 port calls `identify` instead.
@@ -199,7 +199,9 @@ class LimitedAccess(RequestAccess):
     """The conditions that a change must have, by bucket and key, if `require` has allowed it only
     because no file of somebody else was there."""
 
-    def __init__(self, gate: Gate, client: Client, request: Request, s3_action: str = "") -> None:
+    def __init__(
+        self, gate: AccessGate, client: Client, request: Request, s3_action: str = ""
+    ) -> None:
         """`s3_action` is the action that a request to the S3 port is about."""
         self._gate, self._client = gate, client
         # A circle with the request would keep its body until the next garbage collection.

@@ -10,7 +10,7 @@ from dynamo.config.first_start import Preparation
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.audit_log import AuditLog
 from dynamo.features.access.credentials import Credentials
-from dynamo.features.access.gate import Gate
+from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.openapi import CredentialSchemes
@@ -48,7 +48,9 @@ class AccessControl:
             config.cluster.metrics_token,
             requires_tls=bool(preparation.certificate_secrets),
         )
-        gate = Gate(credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator)
+        gate = AccessGate(
+            credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator
+        )
         self.gate = gate if self.asks_for_keys else None
 
     def routes(self) -> tuple[ApiRoutes, ...]:

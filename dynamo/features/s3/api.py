@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from twisted.internet.defer import CancelledError
 
 from dynamo.errors import NoSuchBucket
-from dynamo.features.access.gate import Gate
+from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.rules.s3_actions import ACTIONS, OF_VERSIONS
 from dynamo.features.access.rules.signature_v2 import require_covered
 from dynamo.features.access.rules.signature_v4 import signed_in_query
@@ -64,7 +64,7 @@ class S3Api:
     def __init__(
         self,
         store: S3Store,
-        gate: Gate | None,
+        gate: AccessGate | None,
         host_names: frozenset[str],
         more_operations: Iterable[S3Operation] = (),
     ) -> None:

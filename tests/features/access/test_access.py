@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
-from dynamo.features.access.gate import Gate
+from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
@@ -208,7 +208,7 @@ class Node:
         self.buckets = LocalBuckets(self.table)
         self.random = 0
         self.keys = AccessKeys(self.buckets, (), self._random_bytes)
-        self.gate = Gate(
+        self.gate = AccessGate(
             Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
             self.table,
             Alone(),  # type: ignore[arg-type]

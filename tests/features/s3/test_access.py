@@ -15,7 +15,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
-from dynamo.features.access.gate import Gate
+from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.rules.signature_v2 import sign_old
 from dynamo.http.request import Request
 from tests.support.cluster import API_PORT, S3_PORT
@@ -139,7 +139,7 @@ def test_a_guest_spares_a_file_that_came_after_the_look(users, monkeypatch, own_
     async def find_nothing(bucket, key):
         return []
 
-    monkeypatch.setattr(Gate, "find_file", staticmethod(find_nothing))
+    monkeypatch.setattr(AccessGate, "find_file", staticmethod(find_nothing))
     bucket, public = users.make_bucket(x_amz_acl="public-read-write"), {"x-amz-acl": "public-read"}
     users.ask("main", "PUT", f"{bucket}/source", b"new", public)
     users.ask("main", "PUT", f"{bucket}/k", b"old")
