@@ -23,8 +23,8 @@ from dynamo.ops.events.cluster_notices import ClusterNotices
 from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
+from dynamo.ops.gauges import readings
 from dynamo.ops.greeting import warnings
-from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import Examiner
 from dynamo.ops.problems.self_check import SelfCheck

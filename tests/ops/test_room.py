@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dynamo.cli.reports.room import room_sentences
+from dynamo.cli.room import room_sentences
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.room.store import ROOM

@@ -17,7 +17,7 @@ from dynamo.cli.health import (
     processes_of,
     state_of,
 )
-from dynamo.cli.reports.room import room_sentences
+from dynamo.cli.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
 from dynamo.features.deliveries.status_table import print_deliveries

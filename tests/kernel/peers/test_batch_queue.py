@@ -19,7 +19,7 @@ from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import BucketRead, ErrorReply, Merge, MergeReply
-from dynamo.ops.metrics.gauges import crowded
+from dynamo.ops.gauges import crowded
 
 
 class Peer:

@@ -1,1 +1,0 @@
-"""Puts the answers of a node into sentences and tables, for `dynamo status`."""

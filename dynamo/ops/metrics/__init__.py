@@ -1,1 +1,0 @@
-"""The metrics of a node, in Prometheus' text format."""
