@@ -298,7 +298,6 @@ def _heed_further_members(node: Node) -> None:
     That happens if a node with several processes gets a new disk and the setting 1. The members
     have to run in order to leave.
     """
-
     view = node.kernel.cluster.view
 
     def look() -> None:

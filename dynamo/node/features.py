@@ -173,7 +173,7 @@ def _add_deliveries(
     """Return the mirrors, and the service that runs them and the webhooks."""
     events, coordinator = config.events, kernel.coordinator
     http = HttpClients(kernel.env.reactor, OwnPorts(config, kernel.cluster.view), config.proxies)
-    webhooks = Webhooks(events.webhooks, http, kernel.cluster.wall_ms)
+    webhooks = Webhooks(events.webhooks, http, kernel.cluster.agreed_clock.wall_ms)
     mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
     kernel.replica.local.handlers.update(service.handlers())

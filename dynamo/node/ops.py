@@ -12,7 +12,6 @@ from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.membership import Membership
 from dynamo.node.features import Features
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.change_progress import change_progress
@@ -24,7 +23,6 @@ from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.gauges import readings
-from dynamo.ops.greeting import warnings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import Examiner
 from dynamo.ops.problems.self_check import SelfCheck
@@ -70,31 +68,10 @@ class Ops:
         kernel, config, check = self._kernel, self._config, self.self_check
         env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
         notices, underway = self._notices, partial(change_progress, kernel)
-        yield OperatorApi(
-            cluster_name=config.cluster.name,
-            view=view,
-            coordinator=kernel.coordinator,
-            metrics=env.metrics,
-            why_not_ready=check.why_host_not_ready,
-            processes=check.processes,
-            repair=kernel.background.anti_entropy.iter_reports,
-            changing=changes,
-            underway=underway,
-            access="keys" if self._asks_for_keys else "open",
-            warnings=tuple(warnings(config, asks_for_keys=self._asks_for_keys)),
-            clock=env.reactor,
-            room=check.room,
-        ).app
+        yield OperatorApi(kernel, config, check, asks_for_keys=self._asks_for_keys).app
         n = config.replication.n
         yield RingApi(view, changes, underway, env.in_thread, n, view.copy_counts).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
-        hear_all = partial(_hear_all, view, notices)
-        yield EventsApi(notices.events, self.streams, hear_all, check.processes).app
+        yield EventsApi(notices.events, self.streams, notices.hear_all, check.processes).app
         yield RingOverviewApi(view, env.reactor).app
-
-
-async def _hear_all(view: Membership, notices: ClusterNotices) -> None:
-    """Ask all members what happened on them."""
-    await view.refresh()
-    notices.hear(view.peers.infos())

@@ -110,14 +110,10 @@ def epoch(iso: str | None) -> float | None:
 
 def names(found: Sequence[str], most: int = 12) -> str:
     """Return names as part of a sentence, such as "n1, n2 and n3"."""
-    shown = [printable(_shorten(name)) for name in found[:most]]
+    shown = [printable(n if len(n) <= 100 else f"{n[:50]}…{n[-50:]}") for n in found[:most]]
     if len(found) > most:
         shown.append(f"{len(found) - most:,} more")
     return _join(shown)
-
-
-def _shorten(name: str, most: int = 100) -> str:
-    return name if len(name) <= most else f"{name[: most // 2]}…{name[-most // 2 :]}"
 
 
 def printable(text: str) -> str:

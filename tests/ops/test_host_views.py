@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.features.multicore.problem_rules import merge_problems
+from dynamo.features.multicore.host_problems import merge_problems
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.quorum.counting import fault_clause

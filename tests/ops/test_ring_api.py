@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -19,11 +19,11 @@ from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, with_member, without
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi, change_json
-from dynamo.ops.processes import Processes
+from tests.support.cluster import API_PORT
 from tests.support.cluster_node import ScriptedVersions
 from tests.support.http import Client, Response, logged_errors  # noqa: F401
+from tests.support.s3 import S3Cluster
 
 PARTITIONS = 64
 NAMES = "abcd"
@@ -112,13 +112,12 @@ class Changer:
 class Desk:
     """A client of the API. A plan is computed when the test calls `work`."""
 
-    def __init__(self, *, static: bool = False) -> None:
+    def __init__(self) -> None:
         self.view, self.changer = View(), Changer()
         self.underway = RingChangeStatus()
         self.asked: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         view: Any = self.view
-        changer = None if static else self.changer
-        face = RingApi(view, changer, lambda: self.underway, self._in_thread, 3)
+        face = RingApi(view, self.changer, lambda: self.underway, self._in_thread, 3)
         self.site = site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100_000)
         self.client = Client(self.site)
 
@@ -440,38 +439,29 @@ def test_a_refusal_because_of_another_change_says_when_that_change_ends(path: st
     )
 
 
-def test_a_fixed_ring_can_be_planned_for_but_not_changed() -> None:
-    desk = Desk(static=True)
-    assert desk.post("leave").json()["code"] == "not_ready"
-    assert desk.plan("join=e").status == 200
-
-
 # The change under way.
 
 
 def test_the_change_is_none_while_the_ring_is_steady() -> None:
     view: Any = View()
-    assert change_json(view, None, RingChangeStatus()) is None
+    assert change_json(view, Changer(), RingChangeStatus()) is None
     view.layout = Layout()
-    assert change_json(view, None, RingChangeStatus()) is None
+    assert change_json(view, Changer(), RingChangeStatus()) is None
 
 
 def test_the_cluster_status_includes_the_change() -> None:
-    view: Any = View()
-    view.gossip = SimpleNamespace(packets={}, bytes={}, dropped={}, health_score=0, counters={})
-    view.events, view.suspected_members = (), list
-    nothing: Any = None
-    face = OperatorApi("demo", view, nothing, nothing, lambda: None, Processes("a"), list)
-    client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
-    assert client.ask("GET", "/v1/cluster").json()["change"] is None
-    face.changing = Changer()
-    face.changing.behind = "b"
-    face.underway = lambda: RingChangeStatus(partitions_left=3)
-    view.layout = Layout(8, 1, view.ring.members, view.ring.members[1:], True)
-    told = client.ask("GET", "/v1/cluster").json()["change"]
-    wanted = change_json(view, face.changing, RingChangeStatus(partitions_left=3))
-    assert told == msgspec.json.decode(msgspec.json.encode(wanted))
-    assert told["waits_for"] == ["b is late."]
+    s3 = S3Cluster(2, replication={"n": 1})
+
+    def change() -> Any:
+        return json.loads(s3.ask("GET", "/v1/cluster", port=API_PORT).body)["change"]
+
+    assert change() is None
+    s3.cluster.nodes["n1"].background.runner.pause("transfer")
+    assert s3.ask("POST", "/v1/cluster/leave", at="n2", port=API_PORT).status == 202
+    s3.cluster.pass_time(2)
+    told = change()
+    assert (told["stage"], told["leaving"]) == ("coming", ["n2"])
+    assert "n1" in " ".join(told["waits_for"])
 
 
 def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
@@ -514,7 +504,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         "seconds_left": 3.5,
     }
     view.layout = Layout(9, 1, new, old, False)
-    told = change_json(view, None, RingChangeStatus())
+    told = change_json(view, Changer(), RingChangeStatus())
     assert told is not None
     assert (told.stage, told.joining, told.leaving) == ("going", ["e", "f"], ["a"])
     assert told.waits_for == []

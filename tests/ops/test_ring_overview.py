@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.cluster.ring_overview import partitions_to_show
+from dynamo.ops.cluster.ring_overview_api import partitions_to_show
 
 RING = Ring([RingMember(f"n{i}") for i in range(12)], 256, 3)
 LARGER = Ring([*RING.members, RingMember("new")], 256, 3)

@@ -9,8 +9,7 @@ from twisted.internet.task import Clock
 from dynamo.http.site import site
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.cluster.ring_overview import ROWS_MAX
-from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
+from dynamo.ops.cluster.ring_overview_api import ROWS_MAX, RingOverviewApi
 from tests.support.http import Client, Response
 
 MEMBERS = tuple(RingMember(f"n{i}") for i in range(1, 6))

@@ -6,8 +6,8 @@
     log_relay.py              the log of all processes
     ports.py, directories.py, other_parts.py   the ports and data directories of the processes
     passing/                  hands a request to the process that owns its file
-    processes.py, messages.py                  questions of operators to all processes
-    host_problems.py, problem_rules.py, metrics_pages.py   their answers, put together
+    processes.py, messages.py   questions and orders of operators to all processes
+    host_problems.py          the problems of all processes, as one list
 
 It plugs into `dynamo.ops` as `Processes` and `KnownProblems`. `dynamo.config.member_settings` makes
 the settings of each process. docs/internals/features/multicore.md explains the design.

@@ -2,19 +2,47 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.features.multicore.problem_rules import is_unknown_to_others, merge_problems
 from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.kernel.hosts import index_of
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.cluster_rules import urgency
-from dynamo.ops.problems.rules.snapshot import Found, Partitions
+from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem
 from dynamo.ops.problems.self_check import SelfCheck
+
+OF_ONE_PROCESS = frozenset(
+    (
+        "disk_fails",
+        "folders_missing",
+        "files_lost",
+        "copies_damaged",
+        "store_rebuilt",
+        "chunks_unclaimed",
+        "gossip_flooded",
+    )
+)
+"""Problems of which each process of a host can have its own."""
+
+OF_ANY_PROCESS = frozenset(
+    (
+        "disk_hangs",
+        "disk_full",
+        "disk_fills",
+        "task_paused",
+        "log_fails",
+        "hints_stay",
+        "many_versions",
+        "tombstones_wait",
+        "processes_unused",
+    )
+)
+"""Problems that a host has once, and that perhaps only one of its processes knows of."""
 
 ASK_S = 2.0
 """Seconds after which a stream of events has the other processes asked again."""
@@ -66,3 +94,20 @@ class HostProblems:
     async def _tell(self, _: str) -> bytes:
         own = [each for each in self.check.problems() if is_unknown_to_others(each[0])]
         return msgspec.json.encode(own)
+
+
+def is_unknown_to_others(problem: Problem) -> bool:
+    """Return True if the other processes of a host may not find a problem by themselves."""
+    return problem.code in OF_ONE_PROCESS or problem.code in OF_ANY_PROCESS
+
+
+def merge_problems(by_process: Iterable[Iterable[Found]]) -> list[Found]:
+    """Return each problem of a host once, in the words of the first process that has it."""
+    merged: dict[tuple[str, ...], Found] = {}
+    for found in by_process:
+        for problem, since in found:
+            own = (problem.says, problem.means) if problem.code in OF_ONE_PROCESS else ()
+            key = (problem.code, problem.about, *own)
+            first, began = merged.get(key, (problem, since))
+            merged[key] = first, min(began, since)
+    return list(merged.values())

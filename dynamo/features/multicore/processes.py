@@ -6,7 +6,7 @@ cluster ports, and puts the answers together. No question is sent unless somebod
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
 
@@ -15,7 +15,6 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import BadRequest
 from dynamo.features.multicore.messages import HostAnswer, HostQuestion
-from dynamo.features.multicore.metrics_pages import join_pages
 from dynamo.kernel.hosts import host_of, index_of
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -23,6 +22,9 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.processes import Processes
+
+OF_CLUSTER = b"dynamo_bucket_"
+"""The beginning of the metrics that count the whole cluster. One process tells them."""
 
 PATIENCE_S = 1.5
 """Seconds for which a process waits for the others of its host."""
@@ -98,3 +100,30 @@ class OwnProcesses(Processes):
 
 def _in_order(answers: dict[str, bytes]) -> dict[str, bytes]:
     return {name: answers[name] for name in sorted(answers, key=index_of)}
+
+
+def join_pages(pages: Mapping[str, bytes], me: str) -> bytes:
+    """Return one page with the pages of these members. `me` has just counted the cluster.
+
+    Each sample gets the label `process`. The numbers are not added up, because Prometheus could not
+    tell then that one process has started again and counts from zero.
+    """
+    families: dict[bytes, list[bytes]] = {}
+    for member, page in pages.items():
+        label = b'process="%d"' % (index_of(member) + 1)
+        # A line break in the value of a label is escaped, so this only splits between metrics.
+        for family in (b"\n" + page.rstrip(b"\n")).split(b"\n# HELP ")[1:]:
+            about, kind, *samples = family.split(b"\n")
+            lines = families.setdefault(about.partition(b" ")[0], [b"# HELP " + about, kind])
+            if not about.startswith(OF_CLUSTER):
+                lines += (_add_label(sample, label) for sample in samples)
+            elif member == me:
+                lines += samples
+    return b"".join(b"\n".join(lines) + b"\n" for lines in families.values())
+
+
+def _add_label(sample: bytes, label: bytes) -> bytes:
+    name, _, value = sample.rpartition(b" ")
+    if name.endswith(b"}"):
+        return b"%b,%b} %b" % (name[:-1], label, value)
+    return b"%b{%b} %b" % (name, label, value)

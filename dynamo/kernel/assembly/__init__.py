@@ -7,7 +7,8 @@ Each layer is built from those before it:
 3. `replica.py`: this node's copies, as peers and the coordinator ask for them.
 4. `coordinator.py`: the reads and writes of clients.
 5. `background.py`: handoff, repair, and moving data.
-6. `peer_port.py`: the port that other nodes talk to.
+6. `peer_port.py`: the port that other nodes talk to. `limits.py` makes its server, and those for
+   clients.
 
 `environment.py` has what comes from outside, such as the reactor and the disk. `seams.py` has the
 arguments by which features plug in.

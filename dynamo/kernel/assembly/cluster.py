@@ -74,10 +74,6 @@ class ClusterParts:
         notice_copy(storage.engine, settings.node.data_dir, env.rng)
         self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
 
-    def wall_ms(self) -> int:
-        """Return the agreed time in milliseconds since the epoch."""
-        return int(self.agreed_clock() * 1000)
-
     def _build_identity(self, seams: Seams) -> NodeIdentity:
         settings, env, storage = self._settings, self._env, self._storage
         oldest, newest = self.speaks

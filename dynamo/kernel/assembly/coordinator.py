@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -21,10 +19,8 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.writes import WriteCoordinator
-from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
-from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.wire.context_token import ContextTokens, signing_keys
 from dynamo.kernel.wire.peer_messages import Reserve
@@ -45,8 +41,8 @@ def build_coordinator(
     `budget` limits the memory for the bodies of clients.
     """
     view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
-    defaults, secrets = defaults_of(settings), settings.cluster.listed_secrets
-    stamps = StampClock(storage.hybrid, cluster.wall_ms)
+    rep, limits, timeout = settings.replication, settings.limits, settings.limits.request_timeout
+    stamps = StampClock(storage.hybrid, cluster.agreed_clock.wall_ms)
     replication = ReplicationContext(
         view, records, replica.read_dependencies, clock, stamps, env.metrics, records.in_flight
     )
@@ -61,17 +57,26 @@ def build_coordinator(
         view=view,
         table=storage.buckets,
         clock=clock,
-        defaults=defaults,
-        limits=_bucket_limits(settings),
+        defaults=Defaults(n=rep.n, r=rep.r, w=rep.w, quorum=rep.quorum, timeout=timeout),
+        limits=BucketLimits(
+            buckets=limits.buckets,
+            buckets_per_key=limits.buckets_per_key,
+            settings_bytes=limits.settings_bytes,
+            key_share=limits.key_share,
+        ),
         rng=rng,
         tell=env.journal.tell,
         older=cluster.older,
         stamps=stamps,
     )
-    _answer(replica.local, writer, buckets)
+    replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
+    replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
-    bodies = _bodies(settings, view, clock, rng, budget)
-    tokens = _tokens(secrets, cluster)
+    most = min(limits.max_object_bytes, FILE_BYTES_MAX)
+    bodies = BodyTransfer(
+        view=view, clock=clock, rng=rng, max_bytes=most, timeout=timeout, budget=budget
+    )
+    tokens = _tokens(settings.cluster.listed_secrets, cluster)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
 
 
@@ -83,44 +88,10 @@ def _tokens(secrets: Sequence[str | None], cluster: ClusterParts) -> ContextToke
     return ContextTokens(lambda: [key or view.layout.shared_key for key in keys])
 
 
-def defaults_of(settings: Settings) -> Defaults:
-    """Return the quorum parameters for requests and buckets that have none of their own."""
-    rep, timeout = settings.replication, settings.limits.request_timeout
-    return Defaults(n=rep.n, r=rep.r, w=rep.w, quorum=rep.quorum, timeout=timeout)
-
-
 def _is_listened(
     seams: Seams, storage: StorageParts, cluster: ClusterParts, bucket_id: bytes
 ) -> bool:
     bucket = storage.buckets.by_id.get(bucket_id)
-    return bucket is not None and seams.is_listened(bucket.properties, cluster.wall_ms())
-
-
-def _bucket_limits(settings: Settings) -> BucketLimits:
-    limits = settings.limits
-    return BucketLimits(
-        buckets=limits.buckets,
-        buckets_per_key=limits.buckets_per_key,
-        settings_bytes=limits.settings_bytes,
-        key_share=limits.key_share,
+    return bucket is not None and seams.is_listened(
+        bucket.properties, cluster.agreed_clock.wall_ms()
     )
-
-
-def _bodies(
-    settings: Settings, view: Membership, reactor: Any, rng: random.Random, budget: MemoryBudget
-) -> BodyTransfer:
-    limits = settings.limits
-    return BodyTransfer(
-        view=view,
-        clock=reactor,
-        rng=rng,
-        max_bytes=min(limits.max_object_bytes, FILE_BYTES_MAX),
-        timeout=limits.request_timeout,
-        budget=budget,
-    )
-
-
-def _answer(local: LocalReplica, writer: WriteCoordinator, buckets: BucketCoordinator) -> None:
-    """Let peers reserve dots and change buckets on this node."""
-    local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
-    local.handlers.update(buckets.handlers())

@@ -38,9 +38,9 @@ class Kernel:
     ) -> None:
         self.settings, self.env, self._seams = settings, env, seams
         given = settings, env, seams
-        self.storage = storage = StorageParts(*given, self._observe)
+        self.storage = storage = StorageParts(settings, env, self._observe)
         self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
-        self.replica = replica = ReplicaParts(*given, storage, cluster)
+        self.replica = replica = ReplicaParts(settings, env, storage, cluster)
         self.limits = SharedLimits(settings.limits, env, seams, replica.admission)
         self.coordinator = build_coordinator(*given, storage, cluster, replica, self.limits.clients)
         self.background = BackgroundTasks(
@@ -91,7 +91,7 @@ class Kernel:
     def _observe(self, stamp: int) -> None:
         hybrid = self.storage.hybrid
         if stamp > hybrid.last:
-            hybrid.observe(self.cluster.wall_ms(), stamp)
+            hybrid.observe(self.cluster.agreed_clock.wall_ms(), stamp)
 
     def _trust_anew(self) -> None:
         """Have all members prove themselves again, because others may be trusted now."""

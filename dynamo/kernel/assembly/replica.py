@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.replica.chunk_keeper import ChunkKeeper
@@ -23,12 +22,7 @@ class ReplicaParts:
     """The local replica, and the parts that it shares with the coordinator and the tasks."""
 
     def __init__(
-        self,
-        settings: Settings,
-        env: Environment,
-        seams: Seams,
-        storage: StorageParts,
-        cluster: ClusterParts,
+        self, settings: Settings, env: Environment, storage: StorageParts, cluster: ClusterParts
     ) -> None:
         records, buckets, view = storage.records, storage.buckets, cluster.view
         self.admission = AdmissionControl(settings.limits.background_latency)
@@ -59,7 +53,7 @@ class ReplicaParts:
             hybrid=storage.hybrid,
         )
         self.tombstone_responder = TombstoneResponder(
-            records, view, storage.node_state, cluster.wall_ms
+            records, view, storage.node_state, cluster.agreed_clock.wall_ms
         )
         keeper = ChunkKeeper(records, env.reactor)
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, keeper):

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -25,11 +24,7 @@ class StorageParts:
     """
 
     def __init__(
-        self,
-        settings: Settings,
-        env: Environment,
-        seams: Seams,
-        observe: Callable[[int], None],
+        self, settings: Settings, env: Environment, observe: Callable[[int], None]
     ) -> None:
         self.disk = disk = env.open_disk()
         self.engine, self.chunks = disk.engine, disk.chunks

@@ -13,7 +13,7 @@ class MemberNotices:
     """Calls `tell` when nodes go away and come back. `me` is this member.
 
     A node is away when its last process is. A single process that stays away is a problem
-    (`dynamo.features.multicore.problem_rules`).
+    (`dynamo.ops.problems.rules.host_rules`).
     """
 
     def __init__(self, tell: Tell, me: str = "") -> None:

@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial, reduce
-from typing import Any, Literal, Protocol
 
-import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from dynamo.config import Config
 from dynamo.errors import DynamoError
 from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.inspection import inspect_key
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
-from dynamo.kernel.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
-from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
+from dynamo.ops.cluster.change_progress import change_progress
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
 from dynamo.ops.cluster.operator_json import (
@@ -43,64 +41,27 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
 )
 from dynamo.ops.cluster.ring_api import change_json
-from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.ops.processes import Processes
+from dynamo.ops.greeting import warnings
+from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.rest.client_rights import rights_of
 from dynamo.text.moments import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
 
 
-class RoomSource(Protocol):
-    """The part of a node that knows the room of the cluster."""
-
-    async def report(self) -> RoomJson:
-        """Return the answer of `GET /v1/room`."""
-
-    async def count_for_metrics(self) -> None:
-        """Bring the metrics of the buckets up to date."""
-
-
-@attrs.define(eq=False)
 class OperatorApi:
-    """The routes for operators."""
+    """The routes for operators. `asks_for_keys` is True if clients need an access key."""
 
-    cluster_name: str
-    view: Membership
-    coordinator: Coordinator
-    metrics: Metrics
-    why_not_ready: Callable[[], Problem | None]
-    """Returns the worst problem that keeps this node from serving clients, or None."""
-
-    processes: Processes
-
-    repair: Callable[[], Iterable[dict[str, Any]]]
-    """Returns the state of each partition in anti-entropy (`AntiEntropy.iter_reports`)."""
-
-    changing: RingChangeControl | None = None
-    """Control over changes of the ring, None if this node's ring is fixed."""
-
-    underway: Callable[[], RingChangeStatus] = RingChangeStatus
-    """Returns this node's progress with a change of the ring."""
-
-    access: Literal["open", "keys"] = "open"
-    """`keys` if clients of this node need an access key."""
-
-    warnings: Sequence[str] = ()
-    """Sentences about what strangers could do with this node."""
-
-    clock: Any = None
-    """The reactor, or a clock in its place for tests."""
-
-    room: RoomSource | None = None
-    _scraped: SharedPage = attrs.field(init=False)
-    _compared: SharedPage = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self._scraped = SharedPage(self.clock, lambda: self.metrics.pieces())
-        self._compared = SharedPage(self.clock, self._comparisons)
-        self.processes.topics["repair"] = lambda _: self._compared.get()
-        self.processes.topics["metrics"] = lambda _: self._scraped.get()
+    def __init__(
+        self, kernel: Kernel, config: Config, check: SelfCheck, *, asks_for_keys: bool
+    ) -> None:
+        self.kernel, self.view, self.check = kernel, kernel.cluster.view, check
+        self._asks_for_keys = asks_for_keys
+        self._warnings = tuple(warnings(config, asks_for_keys=asks_for_keys))
+        scraped = SharedPage(kernel.env.reactor, kernel.env.metrics.pieces)
+        compared = SharedPage(kernel.env.reactor, self._comparisons)
+        check.processes.topics["metrics"] = lambda _: scraped.get()
+        check.processes.topics["repair"] = lambda _: compared.get()
 
     app = ApiRoutes()
 
@@ -118,7 +79,7 @@ class OperatorApi:
     )
     def check_readiness(self, request: Request) -> Answer:
         """Check that the node can serve clients."""
-        why = self.why_not_ready()
+        why = self.check.why_host_not_ready()
         if why is not None:
             content = HealthJson("not ready", why.code, self._name(request))
             if request.access.kind != "nobody":
@@ -138,15 +99,14 @@ class OperatorApi:
     )
     async def get_metrics(self, request: Request) -> Answer:
         """Get the metrics of this node."""
-        if self.room is not None:
-            await self.room.count_for_metrics()
-        return Answer(200, TEXT, await self.processes.metrics_page())
+        await self.check.room.count_for_metrics()
+        return Answer(200, TEXT, await self.check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
     @describe("Cluster", answers={200: RoomJson})
     async def get_room(self, request: Request) -> Answer:
         """Get the used and the free room, the largest buckets, and a forecast."""
-        return json_answer({} if self.room is None else await self.room.report())
+        return json_answer(await self.check.room.report())
 
     @app.route("/v1/cluster", methods=["GET"])
     @describe("Cluster", answers={200: ClusterJson})
@@ -154,17 +114,18 @@ class OperatorApi:
         """Get all known nodes, and the change of the ring in progress."""
         await self.view.refresh()
         ring, hosts = self.view.ring, group_by_host(self.view.members())
+        changes = self.kernel.cluster.ring_changes
         content = ClusterJson(
-            cluster=self.cluster_name,
+            cluster=self.kernel.settings.cluster.name,
             node=host_of(self.view.name),
             process=self.view.name,
             ring_version=ring.version,
             members=[host_json(processes, ring) for processes in hosts.values()],
-            change=change_json(self.view, self.changing, self.underway()),
+            change=change_json(self.view, changes, change_progress(self.kernel)),
             gossip=self._gossip(),
             oldest_protocol=self.view.protocol.oldest,
-            access=self.access,
-            warnings=self.warnings,
+            access="keys" if self._asks_for_keys else "open",
+            warnings=self._warnings,
         )
         return json_answer(content)
 
@@ -187,14 +148,14 @@ class OperatorApi:
     @describe("Node", answers={200: RepairJson})
     async def get_repair(self, request: Request) -> Answer:
         """Get the time at which each partition was last equal on all its owners."""
-        parts = (await self.processes.ask_all("repair")).values()
+        parts = (await self.check.processes.ask_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
         return Answer(200, [(b"Content-Type", JSON)], body)
 
     def _comparisons(self) -> Iterable[bytes]:
         """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
         before = b""
-        for report in self.repair():
+        for report in self.kernel.background.anti_entropy.iter_reports():
             owners, equal = hosts_of(report["owners"]), _time(report["last_equal"])
             shown = ComparedPartitionJson(report["id"], owners, equal, report["differing"])
             yield before + msgspec.json.encode(shown)
@@ -204,10 +165,9 @@ class OperatorApi:
     @describe("Cluster", needs="read", answers={200: PlacementJson})
     async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the owners of a file, and the versions that each node holds."""
-        name = decode_bucket(bucket)
-        file = decode_key(key)
-        partition, preference, replies = await inspect_key(self.coordinator, name, file)
-        is_latest = (await self.coordinator.find_bucket(name)).properties.conflicts == "latest"
+        name, file, coordinator = decode_bucket(bucket), decode_key(key), self.kernel.coordinator
+        partition, preference, replies = await inspect_key(coordinator, name, file)
+        is_latest = (await coordinator.find_bucket(name)).properties.conflicts == "latest"
         actors: set[str] = set()
         for reply in replies.values():
             if not isinstance(reply, Exception):

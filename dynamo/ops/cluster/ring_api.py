@@ -15,7 +15,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import BadRequest, NoSuchMember, NotReady, Overloaded, Refused
+from dynamo.errors import BadRequest, NoSuchMember, Overloaded, Refused
 from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -155,9 +155,7 @@ class RingApi:
     """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
 
     view: ClusterView
-
-    changing: RingChangeControl | None
-    """Control over changes of the ring, None if this node's ring is fixed."""
+    changing: RingChangeControl
 
     underway: Callable[[], RingChangeStatus]
     """Returns this node's progress with a change of the ring."""
@@ -252,8 +250,6 @@ class RingApi:
         # If this process was stopped for hours, the request may be as old. Its client may have
         # given up, and would not expect the change any more.
         require_client(request.has_client_left)
-        if self.changing is None:
-            raise NotReady("The ring of this node is fixed and cannot be changed.")
         return self.changing
 
     async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
@@ -295,7 +291,7 @@ class RingApi:
 
 
 def change_json(
-    view: ClusterView, changing: RingChangeControl | None, underway: RingChangeStatus
+    view: ClusterView, changing: RingChangeControl, underway: RingChangeStatus
 ) -> RingChangeJson | None:
     """Return the JSON that describes the change of the ring in progress, or None."""
     layout = layout_of(view)
@@ -303,8 +299,7 @@ def change_json(
         return None
     before = layout.members if layout.stage == "coming" else layout.second_members
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
-    waits = [] if changing is None else changing.waits_for()
-    missing = [] if changing is None else hosts_of(changing.missing_members())
+    waits, missing = changing.waits_for(), hosts_of(changing.missing_members())
     return RingChangeJson(
         layout=layout.version,
         stage=layout.stage,
@@ -333,10 +328,7 @@ def _until(change: RingChangeJson | None) -> str:
 
 
 def layout_of(view: ClusterView) -> Layout:
-    """Return the layout that a node uses.
-
-    A node with a fixed list of members has no decided layout, so make one of its ring.
-    """
+    """Return the layout that a node uses, or one of its ring if none is decided yet."""
     return view.layout if view.layout.version else Layout(members=view.ring.members)
 
 

@@ -7,7 +7,7 @@ up. It has an ETag, which changes with the answer.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any
 
@@ -21,9 +21,10 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.ring.ring import Ring
-from dynamo.ops.cluster.ring_overview import ROWS_MAX, partitions_to_show
 from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.parameters import NO_PARAMETERS, UNCHANGED, UNLESS_KNOWN, VERSION_TAG, read_query
+
+ROWS_MAX = 1024
 
 
 class _RingOverview(msgspec.Struct):
@@ -111,3 +112,28 @@ class RingOverviewApi:
 def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> list[list[int]]:
     """Return the numbers of the nodes that own each partition."""
     return [[numbers[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]
+
+
+def partitions_to_show(
+    ring: Ring, coming: Ring | None, away: frozenset[str], rows_max: int = ROWS_MAX
+) -> Iterator[int]:
+    """Yield one partition for each row of an overview, in order. `rows_max` is a power of two.
+
+    If there are more partitions than rows, each row stands for equally many neighbours. It shows
+    the one with the most owners `away`. Among equals it shows the one that the change to the
+    `coming` ring gives the most new owners.
+    """
+    size = max(1, ring.partitions // rows_max)
+    if size == 1 or (not away and coming is None):
+        yield from range(0, ring.partitions, size)
+        return
+
+    def urgency(partition: int) -> tuple[int, int]:
+        owners = ring.owners(partition, ring.copies)
+        missing = 0 if away.isdisjoint(owners) else len(away.intersection(owners))
+        if coming is None:
+            return missing, 0
+        return missing, len(set(coming.owners(partition, coming.copies)).difference(owners))
+
+    for first in range(0, ring.partitions, size):
+        yield max(range(first, first + size), key=urgency)

@@ -35,6 +35,11 @@ class ClusterNotices:
         view.identity.journal.watchers.append(partial(self._add, view.name))
         view.watch_ring(self._follow_ring)
 
+    async def hear_all(self) -> None:
+        """Ask all members what happened on them."""
+        await self._view.refresh()
+        self.hear(self._view.peers.infos())
+
     def hear(self, infos: Iterable[NodeInfo]) -> None:
         """Add what other nodes have reported since the last call."""
         for info in infos:

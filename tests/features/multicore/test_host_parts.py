@@ -21,7 +21,7 @@ from dynamo.config.machine_check import check_usable
 from dynamo.config.member_settings import member_config
 from dynamo.features.multicore import directories, ports
 from dynamo.features.multicore.log_relay import LogRelay
-from dynamo.features.multicore.metrics_pages import join_pages
+from dynamo.features.multicore.processes import join_pages
 from dynamo.kernel.metrics import Gauge, Metrics
 from dynamo.kernel.peers.member_tls import certified_names
 from dynamo.kernel.wire.member_certificates import certified_name

@@ -25,7 +25,7 @@ def test_an_order_is_repeated_to_a_process_that_did_not_confirm_it(failures, sil
         return succeed(HostAnswer(b"done"))
 
     replica = SimpleNamespace(name="n1/2", call=call)
-    peers = {"n1/2": SimpleNamespace(replica=replica, standing=SimpleNamespace(is_asked=True))}
+    peers = {"n1/2": SimpleNamespace(replica=replica, health=SimpleNamespace(is_asked=True))}
     view = SimpleNamespace(name="n1", peers=SimpleNamespace(by_name=peers))
     processes = OwnProcesses(view, None, clock)
     processes.topics["pause"] = lambda task: succeed(b"done")
