@@ -9,7 +9,7 @@ from dynamo.node import Node
 
 
 class OpenNode(Node):
-    """It behaves like any `Node`. The names exist once it is built."""
+    """A `Node` with short names for its parts, which exist once it is built."""
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         super().build(make_cluster)
