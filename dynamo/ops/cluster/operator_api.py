@@ -25,7 +25,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
-from dynamo.ops.cluster.change_progress import change_progress
+from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
 from dynamo.ops.cluster.operator_json import (
