@@ -126,13 +126,13 @@ class Features:
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the features' web applications for the API port."""
         config, coordinator = self._preparation.config, self._kernel.coordinator
-        view, agreed_clock = self._kernel.cluster.view, self._kernel.cluster.agreed_clock
+        view = self._kernel.cluster.view
         yield VersionsApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
         yield MirrorsApi(self.mirrors).app
         yield RemotesApi(self.mirrors).app
-        yield RestoreApi(coordinator, agreed_clock, config.lifecycle.day_seconds).app
+        yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
         yield SettingsApi(coordinator).app
         yield from self.access.routes()
         yield ConsoleApi(host_of(view.name), config.cluster.name).app

@@ -28,10 +28,9 @@ def build_s3(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),
         users=access.keys.table.keys,
-        wall_clock=kernel.cluster.agreed_clock,
         in_thread=kernel.env.in_thread,
         encryption=encryption,
-        locks=object_lock.LockHeaders(kernel.cluster.agreed_clock),
+        locks=object_lock.LockHeaders(kernel.coordinator),
         expiry=lifecycle.ExpiryHeaders(),
         events=notifications,
     )

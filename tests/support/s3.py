@@ -17,11 +17,6 @@ from xml.sax.saxutils import escape
 
 import attrs
 
-from dynamo.features.lifecycle.s3_operations import ExpiryHeaders
-from dynamo.features.object_lock.s3_operations import LockHeaders
-from dynamo.features.s3.api import S3Api
-from dynamo.features.s3.store import S3Store
-from dynamo.features.webhooks.s3_operations import Notifications
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.reactor import Reactor
 from tests.support.cluster import API_PORT, S3_PORT, GossipCluster
@@ -253,18 +248,3 @@ def customer_key(number: int, prefix: str = "x-amz-server-side-encryption") -> d
         f"{prefix}-customer-key": base64.b64encode(key).decode(),
         f"{prefix}-customer-key-MD5": base64.b64encode(hashlib.md5(key).digest()).decode(),
     }
-
-
-def s3_app_on(coordinator: Any) -> Any:
-    """Return the S3 API alone, on a coordinator that a test controls."""
-    store = S3Store(
-        coordinator=coordinator,
-        new_id=str,
-        users={},
-        wall_clock=float,
-        encryption=None,
-        locks=LockHeaders(float),
-        expiry=ExpiryHeaders(),
-        events=Notifications((), None),
-    )
-    return S3Api(store, None, frozenset()).app

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from dynamo.features.access.condition_values import show_to_policy
@@ -37,6 +35,7 @@ from dynamo.features.s3.xml import (
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
@@ -136,7 +135,7 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
     show_to_policy(call.request, {_MODE.encode(): shown[0], _UNTIL.encode(): shown[1]})
     found, _ = await find_allowed(store, call)
     _require_lock(found.bucket)
-    now_ms, bypass = int(store.wall_clock() * 1000), store.locks.may_bypass(call)
+    now_ms, bypass = store.coordinator.wall_ms(), store.locks.may_bypass(call)
     if new is not None:
         _require_future(new, now_ms)
 
@@ -179,7 +178,7 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
 class LockHeaders:
     """The headers about locks in the other operations of S3. These are its `LockHooks`."""
 
-    wall_clock: Callable[[], float]
+    coordinator: Coordinator
 
     def documents_of_new_bucket(self, call: S3Call) -> dict[str, str]:
         is_asked = (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true"
@@ -197,7 +196,7 @@ class LockHeaders:
             raise invalid_argument("Unknown wormMode directive.")
         if hold not in (None, "ON", "OFF"):
             raise invalid_argument("Legal Hold must be either of 'ON' or 'OFF'")
-        now_ms, notes = int(self.wall_clock() * 1000), {}
+        now_ms, notes = self.coordinator.wall_ms(), {}
         default = default_retention(properties)
         if mode is not None:
             retention = Retention(_read_mode(mode), read_date(until or "", "InvalidArgument"))
@@ -230,7 +229,7 @@ class LockHeaders:
         return True
 
     def require_unlocked(self, version: Version, *, bypass: bool) -> None:
-        now_ms = int(self.wall_clock() * 1000)
+        now_ms = self.coordinator.wall_ms()
         why = why_locked(version, now_ms, bypass=bypass) if version.notes else ""
         if why:
             raise _protected(why)

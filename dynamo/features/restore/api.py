@@ -5,7 +5,6 @@ A restore needs the rights that S3 asks for a copy of the old version.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
 
 import attrs
@@ -83,9 +82,6 @@ class RestoreApi:
     """The route that restores."""
 
     coordinator: Coordinator
-    wall_clock: Callable[[], float]
-    """Returns seconds since the epoch."""
-
     day_s: float
     """The length of a day in lifecycle rules."""
 
@@ -107,7 +103,7 @@ class RestoreApi:
         """
         name, wanted = bucket_name(bucket), await read_json(request, _Restore)
         _check(wanted)
-        now = self.wall_clock()
+        now = self.coordinator.wall_ms() / 1000
         moment = None if wanted.as_of is None else _read_past(wanted.as_of, now)
         found = await self.coordinator.find_bucket(name)
         key = wanted.key or wanted.prefix or ""
@@ -117,7 +113,7 @@ class RestoreApi:
             await require_change(access_of(request), "PutObject", name, key)
         require_versioning(found)
         request.foreground = True
-        keeping = VersionRetention.of(found.properties, int(now * 1000), round(self.day_s * 1000))
+        keeping = VersionRetention.of(found.properties, round(now * 1000), round(self.day_s * 1000))
         restorer = Restorer(
             coordinator=self.coordinator,
             request=request,

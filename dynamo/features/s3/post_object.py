@@ -58,7 +58,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     policy = _authenticate(call, fields)
     body: ByteSource = file
     if policy is not None:
-        policy.check({**fields, "bucket": call.bucket}, store.wall_clock())
+        policy.check({**fields, "bucket": call.bucket}, store.coordinator.wall_ms() / 1000)
         body = _Bounded(file, *policy.size_range())
     kept = {name: request.head.fields[name] for name in OF_WRITES if name in request.head.fields}
     request.head.fields = {

@@ -42,9 +42,6 @@ class S3Store:
     users: Mapping[str, StoredKey]
     """The access keys of the cluster, by id."""
 
-    wall_clock: Callable[[], float]
-    """Returns the present time in seconds since the epoch."""
-
     encryption: Encryption
     locks: LockHooks
     expiry: ExpiryHooks

@@ -94,7 +94,7 @@ class Notifications:
             used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
             _require_webhooks(rules, {*self.webhooks, *used})
             position = (await self.feed.read(call.bucket, None)).next
-        start = WebhookStart(store.new_id()[:8], position, int(store.wall_clock() * 1000))
+        start = WebhookStart(store.new_id()[:8], position, store.coordinator.wall_ms())
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             before = Notification.decode(properties.document(NOTIFICATION))
