@@ -16,7 +16,7 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import refuse_unheeded
 from dynamo.text.phrases import spoken_names
@@ -69,7 +69,7 @@ class BackgroundApi:
     """The routes below `/v1/background`."""
 
     runner: Runner
-    processes: Processes
+    processes: HostProcesses
 
     def __attrs_post_init__(self) -> None:
         runner = self.runner
@@ -135,7 +135,7 @@ class BackgroundApi:
         return msgspec.json.encode(self.runner.status(name))
 
 
-async def adopt_pauses(runner: Runner, processes: Processes) -> None:
+async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
     """Pause what all other processes have paused. Call this once after a start.
 
     A pause lasts until the whole node restarts, also if one of its processes does.

@@ -8,7 +8,7 @@ Answerer = Callable[[str], Awaitable[bytes]]
 """Returns this process's answer for the argument of a question."""
 
 
-class Processes:
+class HostProcesses:
     """A host whose only process is `me`. `dynamo.features.multicore` has the general case.
 
     A question has a topic and an argument. Answers are listed by the names of the processes.

@@ -12,7 +12,7 @@ from dynamo.http.site import site
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.event_streams import BEAT_S, HEARTBEAT_S, STREAMS_MAX, EventStreams
 from dynamo.ops.events.events_api import EventsApi
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 from tests.support.http import Client, logged_errors, request_bytes
 
 __all__ = ["logged_errors"]
@@ -31,7 +31,7 @@ class Node:
         self.look_s = 0.0
         self.streams = EventStreams(self.log, self._look, self.clock, "b00t", {"node": "n1"})
         self.site = site(
-            EventsApi(self.log, self.streams, self._refresh, Processes("n1")).app,
+            EventsApi(self.log, self.streams, self._refresh, HostProcesses("n1")).app,
             reactor=self.clock,
             wall_clock=lambda: 0.0,
             body_limit=100,

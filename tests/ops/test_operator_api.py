@@ -19,7 +19,7 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.member_json import member_json
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 from tests.support.http import Client, Response
 from tests.support.tasks import ScriptedTask, make_runner
 
@@ -41,7 +41,7 @@ class Desk:
             ScriptedTask("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4))
         )
         self.runner.add(ScriptedTask("scrub/2", self._idle, idle_s=1.0))
-        face = BackgroundApi(self.runner, Processes("n1"))
+        face = BackgroundApi(self.runner, HostProcesses("n1"))
         self.client = Client(
             site(face.app, reactor=self.clock, wall_clock=lambda: 0.0, body_limit=100)
         )

@@ -9,6 +9,6 @@
     processes.py, messages.py   questions and orders of operators to all processes
     host_problems.py          the problems of all processes, as one list
 
-It plugs into `dynamo.ops` as `Processes` and `KnownProblems`. `dynamo.config.member_settings` makes
-the settings of each process. docs/internals/features/multicore.md explains the design.
+It plugs into `dynamo.ops` as `HostProcesses` and `KnownProblems`. `dynamo.config.member_settings`
+makes the settings of each process. docs/internals/features/multicore.md explains the design.
 """

@@ -21,7 +21,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 
 OF_CLUSTER = b"dynamo_bucket_"
 """The beginning of the metrics that count the whole cluster. One process tells them."""
@@ -34,7 +34,7 @@ ORDER_TRIES, ORDER_PAUSE_S = 3, 0.25
 breaks the requests to a process, which refutes it in a moment."""
 
 
-class OwnProcesses(Processes):
+class OwnProcesses(HostProcesses):
     """The processes of this host, by their names as members. `clock` is the reactor."""
 
     def __init__(self, view: Membership, identity: NodeIdentity, clock: Any) -> None:

@@ -14,7 +14,7 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.events.event_log import KEPT, EventLog
 from dynamo.ops.events.event_streams import HEADERS, EventStreams
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 from dynamo.rest.parameters import Moment, read_count, read_query
 
 PARAMETERS: Named = {
@@ -53,7 +53,7 @@ class EventsApi:
     refresh: Callable[[], Awaitable[None]]
     """Asks the other members what happened on them."""
 
-    processes: Processes
+    processes: HostProcesses
 
     def __attrs_post_init__(self) -> None:
         self.processes.topics["past"] = self._past

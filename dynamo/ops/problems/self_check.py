@@ -31,7 +31,7 @@ from dynamo.ops.problems.rules.snapshot import (
     Problem,
     Snapshot,
 )
-from dynamo.ops.processes import Processes
+from dynamo.ops.processes import HostProcesses
 from dynamo.ops.room.watch import RoomWatch
 from dynamo.runtime import stalls
 from dynamo.runtime.stalls import timed
@@ -54,7 +54,7 @@ class SelfCheck:
     kernel: Kernel
     examiner: Examiner
     room: RoomWatch
-    processes: Processes
+    processes: HostProcesses
     features: Sequence[ProblemSource] = ()
 
     on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
