@@ -162,7 +162,7 @@ class Many:
             origin = MemberId(other.name, other.identity, other.incarnation)
             current[0] = view.name
             view.gossip.receive_state(State(CLUSTER, origin, records), None)
-            view._swim._post.rumours.clear()
+            view._swim._disseminator.rumours.clear()
         current[0] = ""
         self.rest(0.1)
         RemoteReplica.hello = asked  # type: ignore[method-assign]

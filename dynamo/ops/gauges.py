@@ -34,7 +34,7 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     hints = {(target,): count for target, count in records.hints.counts.items()}
     yield Gauge("hints_pending", hints, ("target",))
     yield Gauge("members", liveness, ("liveness",))
-    yield Gauge("gossip_health_score", {(): view.gossip.health_score})
+    yield Gauge("gossip_health_score", {(): view.gossip.swim.health_score})
     yield Gauge("gossip_packets", gossip.packets, ("direction", "kind"), counter=True)
     moved = {(direction,): n for direction, n in gossip.bytes.items()}
     yield Gauge("gossip_bytes", moved, ("direction",), counter=True)
@@ -47,7 +47,7 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     yield Gauge("tombstones", {(): tombstone_index.count(engine.view())})
     yield Gauge("tombstones_reaped", {(): keeper.reaped}, counter=True)
     yield Gauge("late_requests_refused", {(): keeper.fences.refused}, counter=True)
-    events = {(name,): n for name, n in view.gossip.counters.items()}
+    events = {(name,): n for name, n in view.gossip.swim.counters.items()}
     yield Gauge("gossip_events", events, ("event",), counter=True)
     yield Gauge("background_share", {(): runner.throttle_status().share})
     steps = {(name,): n for name, n in runner.step_counts().items()}

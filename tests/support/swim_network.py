@@ -137,7 +137,7 @@ class SwimNetwork(Agenda):
             node, others = self.nodes[name], tuple(m for m in members if m.name != name)
             sender = MemberId(others[0].name, others[0].identity, others[0].incarnation)
             node.swim.receive_state(self.now, State("test", sender, others))
-            node.swim._post.rumours.clear()
+            node.swim._disseminator.rumours.clear()
             self._arm(node)
         self.run(2 * self.settings.probe_interval)
         self.seen.clear()

@@ -111,11 +111,11 @@ class GossipProtocol(DatagramProtocol):
     noisy = False
 
     def __init__(self, swim: SwimMachine, codec: GossipCodec, clock: Any, host: GossipHost) -> None:
-        self._swim = swim
+        self.swim = swim
         self._codec = codec
         self._clock = clock
         self._host = host
-        self._resolver = Resolver(clock)
+        self.resolver = Resolver(clock)
         self._pending: deque[Effect] = deque()
         self._persisting = False
         self._persist_fault = FaultLog(
@@ -149,7 +149,7 @@ class GossipProtocol(DatagramProtocol):
 
         It cannot refute a suspicion then, so the others may hold it dead.
         """
-        return self._persisting_since is not None and self.mute_s > MUTE_S
+        return self.mute_s > MUTE_S
 
     @property
     def mute_s(self) -> float:
@@ -157,30 +157,20 @@ class GossipProtocol(DatagramProtocol):
         since = self._persisting_since
         return 0.0 if since is None else self._clock.seconds() - since
 
-    @property
-    def health_score(self) -> int:
-        """The node's estimate of its own health. 0 is healthy, higher is worse."""
-        return self._swim.health_score
-
-    @property
-    def counters(self) -> dict[str, int]:
-        """Counts of the events that are worth a metric, by the event's name."""
-        return self._swim.counters
-
     # Events.
 
     def startProtocol(self) -> None:
         transport: Any = self.transport
-        self._resolver.own_ip = transport.getHost().host
+        self.resolver.own_ip = transport.getHost().host
 
     def join(self, seeds: list[str]) -> None:
         """Start the machine. The port must be open already."""
-        self._obey(self._swim.join(self._clock.seconds(), seeds))
+        self._carry_out(self.swim.join(self._clock.seconds(), seeds))
 
     def announce_stop(self) -> None:
         """Announce that this process stops. `GossipHost.gossip_stopped` is called when that is
         done."""
-        self._obey(self._swim.announce_stop(self._clock.seconds()))
+        self._carry_out(self.swim.announce_stop(self._clock.seconds()))
 
     def stop(self) -> None:
         """Stop at once, without an announcement."""
@@ -205,21 +195,21 @@ class GossipProtocol(DatagramProtocol):
         if self._stopped:
             return
         now = self._clock.seconds()
-        member = self._swim.member(message.origin.name)
-        sender = self._resolver.name_sender(addr, None if member is None else member.address)
-        self._obey(self._swim.receive(now, sender, message))
-        self._note(message.origin, now)
+        member = self.swim.member(message.origin.name)
+        sender = self.resolver.name_sender(addr, None if member is None else member.address)
+        self._carry_out(self.swim.receive(now, sender, message))
+        self._note_heard(message.origin, now)
 
     def receive_state(self, remote: State, asked: str | None) -> None:
         """Handle a full state that a peer sent over HTTP. `asked` is the address if this node had
         asked for it."""
         now = self._clock.seconds()
-        self._obey(self._swim.receive_state(now, remote, asked))
-        self._note(remote.origin, now)
+        self._carry_out(self.swim.receive_state(now, remote, asked))
+        self._note_heard(remote.origin, now)
 
     def state(self) -> State:
         """Return everything this node knows. Its own record is the one that is on disk."""
-        state, said = self._swim.state(), self._durable
+        state, said = self.swim.state(), self._durable
         if state.origin.incarnation == said.incarnation:
             return state
         origin = MemberId(said.name, said.identity, said.incarnation)
@@ -227,7 +217,7 @@ class GossipProtocol(DatagramProtocol):
 
     def report_request(self, name: str, ok: bool) -> None:
         """Report whether a request of the store to a member was answered."""
-        self._obey(self._swim.report_request(self._clock.seconds(), name, ok))
+        self._carry_out(self.swim.report_request(self._clock.seconds(), name, ok))
 
     def remind(self, name: str, *, is_deaf: bool = False) -> Deferred[None]:
         """Tell a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
@@ -239,9 +229,9 @@ class GossipProtocol(DatagramProtocol):
         number = self._reminders_begun % NUMBER_MAX + 1
         ended = self._reminders[number] = Deferred()
         # The machine is not woken while this node's own disk hangs.
-        ended.addTimeout(2 * self._swim.reminder_s, self._clock, lambda result, seconds: None)
+        ended.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
         ended.addBoth(self._forget_reminder, number)
-        self._obey(self._swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
+        self._carry_out(self.swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
         return ended
 
     def _forget_reminder(self, result: Any, number: int) -> Any:
@@ -250,16 +240,11 @@ class GossipProtocol(DatagramProtocol):
 
     def complain(self, name: str) -> None:
         """Tell a member that this node cannot reach its TCP port."""
-        self._obey(self._swim.complain(self._clock.seconds(), name))
-
-    def is_of_other_family(self, address: str) -> bool:
-        """Return True if no datagram can go to an address, because it has only IPv4 and the port of
-        this node only IPv6, or the other way round."""
-        return self._resolver.is_of_other_family(address)
+        self._carry_out(self.swim.complain(self._clock.seconds(), name))
 
     def update_description(self, **changes: Any) -> None:
         """Change what this node publishes about itself."""
-        self._obey(self._swim.update_description(self._clock.seconds(), **changes))
+        self._carry_out(self.swim.update_description(self._clock.seconds(), **changes))
 
     def count_lost_datagrams(self) -> None:
         """Count the datagrams that came too fast, and update `is_flooded`. Call this regularly.
@@ -285,11 +270,11 @@ class GossipProtocol(DatagramProtocol):
 
     # Carrying out the machine's effects.
 
-    def _note(self, origin: MemberId, now: float) -> None:
-        if self._swim.member(origin.name) is not None:
+    def _note_heard(self, origin: MemberId, now: float) -> None:
+        if self.swim.member(origin.name) is not None:
             self.heard[origin.name] = now
 
-    def _obey(self, effects: list[Effect]) -> None:
+    def _carry_out(self, effects: list[Effect]) -> None:
         if self._stopped:
             return
         for effect in effects:
@@ -301,16 +286,16 @@ class GossipProtocol(DatagramProtocol):
                 self._pending.append(effect)
             else:
                 self.dropped["unsendable"] += 1
-        self._pump()
+        self._drain()
 
-    def _pump(self) -> None:
+    def _drain(self) -> None:
         while self._pending and not self._persisting:
             effect = self._pending.popleft()
             try:
                 self._do(effect)
             except Exception:
                 log.failure("A step of the gossip protocol failed")
-        self._arm()
+        self._set_timer()
 
     def _do(self, effect: Effect) -> None:
         match effect:
@@ -321,12 +306,7 @@ class GossipProtocol(DatagramProtocol):
                 if self._persisting_since is None:
                     self._persisting_since = self._clock.seconds()
                 saved = self._host.save_incarnation(effect.incarnation)
-                saved.addCallbacks(
-                    self._persisted,
-                    self._not_persisted,
-                    callbackArgs=(effect.incarnation,),
-                    errbackArgs=(effect,),
-                )
+                saved.addBoth(self._persisted, effect)
             case PersistMembers():
                 self._host.save_members(effect)
             case ProbeByStream():
@@ -349,7 +329,7 @@ class GossipProtocol(DatagramProtocol):
                 self._host.gossip_stopped(effect)
 
     def _send(self, effect: SendDatagram) -> None:
-        where = self._resolver.now(effect.address)
+        where = self.resolver.now(effect.address)
         if where is None:
             return  # The name is still being looked up. A datagram may be lost.
         data = self._codec.encode(effect.message)
@@ -361,51 +341,44 @@ class GossipProtocol(DatagramProtocol):
         except (OSError, ValueError, OverflowError) as error:
             # The port or the kind of address is not usable. That is no worse than a lost datagram.
             self.dropped["unsendable"] += 1
-            log.debug(
-                "A datagram to {where} could not be sent: {error}",
-                where=effect.address,
-                error=error,
-            )
+            log.debug("A datagram to {to} could not be sent: {why}", to=effect.address, why=error)
 
     def _streamed(self, outcome: Outcome, number: int) -> None:
-        self._obey(self._swim.stream_probe_ended(self._clock.seconds(), number, outcome))
+        self._carry_out(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
 
-    def _persisted(self, _: None, incarnation: int) -> None:
-        self._persist_fault.succeeded()
-        self._persisting_since = None
-        if self._swim.me.incarnation == incarnation:
-            self._durable = self._swim.me
-        self._go_on()
+    def _persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
+        """Go on, or try again later. Until the incarnation is on disk, nothing may be sent."""
+        if not isinstance(failure, Failure):
+            self._persist_fault.succeeded()
+            self._persisting_since = None
+            if self.swim.me.incarnation == effect.incarnation:
+                self._durable = self.swim.me
+            self._go_on()
+        elif not self._stopped:
+            self._persist_fault.failed(failure)
+            self._pending.appendleft(effect)
+            self._clock.callLater(PERSIST_AGAIN_S, self._go_on)
 
     def _go_on(self) -> None:
         self._persisting = False
         if not self._stopped:
-            self._pump()
+            self._drain()
 
-    def _not_persisted(self, failure: Failure, effect: PersistIncarnation) -> None:
-        """Try again later. Until the incarnation is on disk, nothing after it may be sent."""
-        if self._stopped:
-            return
-        self._persist_fault.failed(failure)
-        self._pending.appendleft(effect)
-        self._clock.callLater(PERSIST_AGAIN_S, self._go_on)
-
-    def _arm(self) -> None:
-        wake_at = NEVER if self._persisting else self._swim.wake_at
-        if self._timer is not None and self._timer.active():
-            if wake_at == NEVER:
-                self._timer.cancel()
-                return
-            delay = max(wake_at - self._clock.seconds(), 0)
-            if abs(self._timer.getTime() - (self._clock.seconds() + delay)) > 0.001:
-                self._timer.reset(delay)
-        elif wake_at != NEVER:
-            delay = max(wake_at - self._clock.seconds(), 0)
-            self._timer = self._clock.callLater(delay, self._tick)
+    def _set_timer(self) -> None:
+        wake_at = NEVER if self._persisting else self.swim.wake_at
+        now = self._clock.seconds()
+        delay = max(wake_at - now, 0)
+        if self._timer is None or not self._timer.active():
+            if wake_at != NEVER:
+                self._timer = self._clock.callLater(delay, self._tick)
+        elif wake_at == NEVER:
+            self._timer.cancel()
+        elif abs(self._timer.getTime() - (now + delay)) > 0.001:
+            self._timer.reset(delay)
 
     @timed
     def _tick(self) -> None:
-        self._obey(self._swim.tick(self._clock.seconds()))
+        self._carry_out(self.swim.tick(self._clock.seconds()))
 
 
 def _count_overflows(port: object) -> int:

@@ -132,12 +132,12 @@ class OperatorApi:
     def _gossip(self) -> GossipJson:
         view, gossip = self.view, self.view.gossip
         return GossipJson(
-            health_score=gossip.health_score,
+            health_score=gossip.swim.health_score,
             suspected=view.suspected_members(),
             packets={f"{way} {kind}": n for (way, kind), n in sorted(gossip.packets.items())},
             bytes=dict(gossip.bytes),
             dropped=dict(gossip.dropped),
-            counts=gossip.counters,
+            counts=gossip.swim.counters,
             events=[
                 MemberEventJson(timestamp(int(each.at * 1000)), each.member, each.event, each.cause)
                 for each in view.events

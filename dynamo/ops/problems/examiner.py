@@ -179,7 +179,9 @@ class Examiner:
                 udp_blocked=self._is_udp_blocked(known, blocked),
                 address=known.member.address,
                 tcp_blocked=self._is_tcp_blocked(known),
-                is_of_other_family=self._view.gossip.is_of_other_family(known.member.address),
+                is_of_other_family=self._view.gossip.resolver.is_of_other_family(
+                    known.member.address
+                ),
                 is_removed=name in layout.removed,
             )
 

@@ -10,7 +10,7 @@ from tests.support.swim_machine import Bed, origin, record, sent
 def bed_with(*members: MemberRecord) -> Bed:
     """Return a machine that knows these members and has no updates to send."""
     bed = Bed().know(*members)
-    bed.swim._post.rumours.clear()
+    bed.swim._disseminator.rumours.clear()
     return bed
 
 

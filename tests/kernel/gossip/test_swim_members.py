@@ -330,10 +330,9 @@ def test_invalid_records_are_ignored(member: MemberRecord) -> None:
     assert bed.swim.counters["bad_member"] == 2
 
 
-def test_each_liveness_and_role_has_a_name_for_people() -> None:
+def test_each_liveness_has_a_name_for_people() -> None:
     """These names appear in `/v1/cluster`."""
     assert [x.word for x in Liveness] == ["alive", "suspect", "dead", "left"]
-    assert [x.word for x in Role] == ["joining", "active", "leaving"]
 
 
 def test_time_may_start_at_any_number() -> None:
@@ -362,7 +361,7 @@ def test_no_update_waits_if_there_is_nobody_to_tell() -> None:
     bed.hear(Update(record("b", 1, LEFT)))
     bed.run(5)
     assert bed.swim.pending == 0
-    assert isinstance(bed.swim._post, Disseminator)
+    assert isinstance(bed.swim._disseminator, Disseminator)
 
 
 def test_a_flood_of_new_names_does_not_fill_the_memory() -> None:

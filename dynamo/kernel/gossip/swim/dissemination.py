@@ -7,6 +7,7 @@ accusation. So the member can refute it at once (Lifeguard §IV-C, the buddy sys
 
 from __future__ import annotations
 
+import attrs
 import msgspec
 
 from dynamo.kernel.gossip.swim.broadcast_queue import BroadcastQueue, retransmit_limit
@@ -17,22 +18,20 @@ from dynamo.kernel.gossip.swim.messages import MESSAGE_BYTES_MAX, GossipMessage,
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first
 
-GOSSIP = ("gossip", "")
-
 HEADER_BYTES = 2
 """Number of bytes by which the header of the list of updates may grow when it is filled."""
 
 
+@attrs.define(eq=False)
 class Disseminator:
     """The part of the machine that sends messages and spreads updates."""
 
-    def __init__(self, local: MachineState, table: MemberTable) -> None:
-        self._local = local
-        self._table = table
-        self._last = float("-inf")
-        """Time of the last gossip round."""
-        self.rumours = BroadcastQueue()
-        """The updates that still have to be spread."""
+    _local: MachineState
+    _table: MemberTable
+    rumours: BroadcastQueue = attrs.field(factory=BroadcastQueue)
+    """The updates that still have to be spread."""
+    _last: float = float("-inf")
+    """Time of the last gossip round."""
 
     @property
     def retransmit_limit(self) -> int:
@@ -47,17 +46,17 @@ class Disseminator:
         """
         self.rumours.add(update, first=first)
         earliest = self._last + self._local.settings.gossip_interval
-        self._local.timers.set_earlier(GOSSIP, max(self._local.now, earliest))
+        self._local.timers.set_earlier((self._gossip,), max(self._local.now, earliest))
 
     def broadcast_self(self) -> None:
         """Spread this node's own record before all other updates."""
         self.broadcast(Update(self._local.me), first=True)
 
-    def gossip(self) -> None:
+    def _gossip(self) -> None:
         """Send updates to a few random members, and schedule another round if some are left."""
         local = self._local
         self._last = local.now
-        if not len(self.rumours):
+        if not self.rumours:
             return
         targets = self._table.sample(local.settings.gossip_fanout, self._listens)
         if not targets:
@@ -66,8 +65,8 @@ class Disseminator:
             return
         for entry in targets:
             self.send_news(entry)
-        if len(self.rumours):
-            local.timers.set(GOSSIP, local.now + local.settings.gossip_interval)
+        if self.rumours:
+            local.timers.set((self._gossip,), local.now + local.settings.gossip_interval)
 
     def send_news(self, entry: Entry) -> None:
         """Send updates to a member. The first one is the accusation against the member, if there
@@ -94,7 +93,7 @@ class Disseminator:
         updates: list[Update] = []
         if to is not None and self._accused(to):
             updates.append(Update(to.member, to.accuser))
-        if is_known and len(self.rumours) and not self._shares_fate(message):
+        if is_known and self.rumours and not self._shares_fate(message):
             room = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
             # The accusation is attached already. A queued update about the same member would
             # repeat it.

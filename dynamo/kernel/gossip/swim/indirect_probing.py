@@ -7,6 +7,8 @@ that comes later.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
@@ -15,9 +17,6 @@ from dynamo.kernel.gossip.swim.member_table import MemberTable
 from dynamo.kernel.gossip.swim.messages import Ack, Nack, Ping, PingRequest
 from dynamo.kernel.gossip.swim.state import MachineState
 
-NACK = "nack"
-RELAY = "relay"
-
 RELAYS_MAX = 256
 """Number of requests handled at the same time. Further requests are ignored."""
 
@@ -25,31 +24,22 @@ PATIENCE_MS_MAX = 30_000
 """Longest time in milliseconds that a requester may ask for."""
 
 
-@attrs.define
-class Relay:
-    """A request that this node is handling."""
+class Relay(NamedTuple):
+    """A request that this node is handling, and the address to which the answer goes."""
 
-    requester: str
-    """Address to which the answer goes."""
-    asker: str
-    """Name of the member that asked."""
-    number: int
-    """The requester's number for the probe."""
-    target: str
-    """Name of the member that has to answer."""
-    identity: int
-    """Identity of the member that has to answer."""
+    request: PingRequest
+    sender: str
 
 
+@attrs.define(eq=False)
 class IndirectProbes:
     """The probes that this node makes for other members."""
 
-    def __init__(self, local: MachineState, table: MemberTable, post: Disseminator) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._relays: dict[int, Relay] = {}
-        """The requests by the number of this node's own ping."""
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _relays: dict[int, Relay] = attrs.field(factory=dict)
+    """The requests by the number of this node's own ping."""
 
     def request(self, sender: str, message: PingRequest) -> None:
         """Ping the target for the member at the address `sender`."""
@@ -58,35 +48,36 @@ class IndirectProbes:
             local.add_count("relays_full")
             return
         number = local.rng.getrandbits(32)
-        self._relays[number] = Relay(
-            sender, message.origin.name, message.number, message.target, message.identity
-        )
+        self._relays[number] = Relay(message, sender)
         # The requester chooses this time, so it has to be limited.
         patience = min(max(message.patience_ms, 1), PATIENCE_MS_MAX) / 1000
         if local.settings.lifeguard:
             nack_at = local.now + patience * local.settings.nack_share
-            local.timers.set((NACK, str(number)), nack_at)
+            local.timers.set((self._nack, number), nack_at)
         # Keep the request for longer than that, because a late ack is still forwarded.
-        local.timers.set((RELAY, str(number)), local.now + 2 * patience)
+        local.timers.set((self._expire, number), local.now + 2 * patience)
         ping = Ping(local.origin, number, message.target, message.identity)
-        self._post.send(message.address, ping, self._table.get(message.target))
+        self._disseminator.send(message.address, ping, self._table.get(message.target))
 
     def ack(self, origin: MemberId, number: int) -> None:
         """Forward the target's ack. An ack of another process at its address does not count."""
         relay = self._relays.get(number)
-        if relay is not None and (origin.name, origin.identity) == (relay.target, relay.identity):
-            answer = Ack(self._local.origin, relay.number)
-            self._post.send(relay.requester, answer, self._table.get(relay.asker))
-            self._local.timers.cancel((NACK, str(number)))
-            self.expire(number)
+        if relay is None:
+            return
+        if (origin.name, origin.identity) == (relay.request.target, relay.request.identity):
+            self._answer(relay, Ack)
+            self._local.timers.cancel((self._nack, number))
+            self._expire(number)
 
-    def nack(self, number: int) -> None:
+    def _nack(self, number: int) -> None:
         """Tell the requester that there is no answer yet."""
-        relay = self._relays[number]
-        answer = Nack(self._local.origin, relay.number)
-        self._post.send(relay.requester, answer, self._table.get(relay.asker))
+        self._answer(self._relays[number], Nack)
 
-    def expire(self, number: int) -> None:
+    def _answer(self, relay: Relay, kind: type[Ack | Nack]) -> None:
+        answer = kind(self._local.origin, relay.request.number)
+        self._disseminator.send(relay.sender, answer, self._table.get(relay.request.origin.name))
+
+    def _expire(self, number: int) -> None:
         """Forget a request, because nobody waits for its answer any more."""
         self._relays.pop(number, None)
-        self._local.timers.cancel((RELAY, str(number)))
+        self._local.timers.cancel((self._expire, number))

@@ -14,19 +14,23 @@ it hears while it knows no layout yet, because a new node has to trust its seeds
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ProbeByStream
-from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord, Update
+from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
+from dynamo.kernel.gossip.swim.member import (
+    Liveness,
+    MemberId,
+    MemberRecord,
+    Update,
+    validation_error,
+)
 from dynamo.kernel.gossip.swim.member_table import MemberTable
-from dynamo.kernel.gossip.swim.messages import Ping
+from dynamo.kernel.gossip.swim.messages import Message, Ping
 from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.state import MachineState
-
-INTRODUCE = "introduce"
 
 WAITING_MAX = 1024
 """Number of members asked at the same time. If there are more, the oldest question is dropped."""
@@ -59,30 +63,42 @@ class Question:
     """True if the member may be asked over TCP as well."""
 
 
+@attrs.define(eq=False)
 class Introductions:
     """The records that wait until their subject has confirmed them."""
 
-    def __init__(
-        self,
-        local: MachineState,
-        table: MemberTable,
-        post: Disseminator,
-        learn: Callable[[Update, str], None],
-        remembered: Callable[[str], MemberRecord | None],
-    ) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._learn = learn
-        """Called as `learn(update, cause)` with each record that has been confirmed."""
-        self._remembered = remembered
-        """Returns a member's record from this node's disk, if nobody has mentioned the member
-        yet."""
-        self._questions: dict[int, Question] = {}
-        """The questions by the number in their pings."""
-        self._numbers: dict[tuple[str, int, str], int] = {}
-        """The same numbers by the name, identity and address that an answer confirms."""
-        self._streams: set[int] = set()
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _liveness: LivenessRules
+    _refutation: Refutation
+    _questions: dict[int, Question] = attrs.field(factory=dict)
+    """The questions by the number in their pings."""
+    _numbers: dict[tuple[str, int, str], int] = attrs.field(factory=dict)
+    """The same numbers by the name, identity and address that an answer confirms."""
+    _streams: set[int] = attrs.field(factory=set)
+
+    def hear(self, message: Message) -> None:
+        """Take over those updates of a datagram that count now."""
+        local, origin = self._local, message.origin
+        is_member, cause = local.trusts_hearsay or self.knows(origin), f"told by {origin.name}"
+        for update in message.updates:
+            # Without a secret, a stranger may only speak for itself.
+            if not is_member and update.member.name != origin.name:
+                local.add_count("hearsay")
+            elif validation_error(update.member):
+                local.add_count("bad_member")
+            elif local.stopped:
+                continue
+            elif local.trusts_hearsay or self.counts(update, cause, member=is_member):
+                self.learn(update, cause)
+
+    def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
+        """Apply a record that counts. `exchange` is True if it was part of a full exchange."""
+        if update.member.name == self._local.me.name:
+            self._refutation.handle_evidence(update.member, cause)
+        else:
+            self._liveness.learn(update, cause, exchange=exchange)
 
     def knows(self, origin: MemberId) -> bool:
         """Return True if a message claims to come from a known member."""
@@ -126,7 +142,7 @@ class Introductions:
             if origin.incarnation >= member.incarnation:
                 self._answered(number)
             else:
-                self.again(number)
+                self._ask_again(number)
         return True
 
     def streamed(self, number: int, outcome: Outcome) -> None:
@@ -138,7 +154,7 @@ class Introductions:
             else:
                 self._forget(number)
 
-    def again(self, number: int) -> None:
+    def _ask_again(self, number: int) -> None:
         """Ask a member once more, because it has not answered in time. After the last attempt,
         drop the record."""
         question = self._questions[number]
@@ -155,11 +171,11 @@ class Introductions:
         if name == self._local.me.name:
             return self._local.me
         entry = self._table.get(name)
-        return self._remembered(name) if entry is None else entry.member
+        return self._table.remembered.get(name) if entry is None else entry.member
 
     def _ask(self, update: Update, cause: str, *, member: bool, stream: bool) -> None:
         heard = update.member
-        number = self._numbers.get(_place(heard))
+        number = self._numbers.get(_confirmed_parts(heard))
         if number is not None:
             question = self._questions[number]
             question.stream = question.stream or stream
@@ -173,31 +189,30 @@ class Introductions:
         pings = PINGS_MAX if member else 1
         question = Question(heard, update.source, cause, pings, stream)
         self._questions[number] = question
-        self._numbers[_place(heard)] = number
+        self._numbers[_confirmed_parts(heard)] = number
         self._ping(number, question)
 
     def _ping(self, number: int, question: Question) -> None:
         question.pings -= 1
         member = question.member
         ping = Ping(self._local.origin, number, member.name, member.identity)
-        self._post.send(member.address, ping)
+        self._disseminator.send(member.address, ping)
         self._wait(number, self._local.settings.probe_timeout)
 
     def _wait(self, number: int, seconds: float) -> None:
-        self._local.timers.set((INTRODUCE, str(number)), self._local.now + seconds)
+        self._local.timers.set((self._ask_again, number), self._local.now + seconds)
 
     def _answered(self, number: int) -> None:
         question = self._questions[number]
         self._forget(number)
         alive = question.member.with_liveness(Liveness.ALIVE)
-        self._learn(Update(alive, question.source), question.cause)
+        self.learn(Update(alive, question.source), question.cause)
 
     def _forget(self, number: int) -> None:
         question = self._questions.pop(number)
-        del self._numbers[_place(question.member)]
-        self._local.timers.cancel((INTRODUCE, str(number)))
+        del self._numbers[_confirmed_parts(question.member)]
+        self._local.timers.cancel((self._ask_again, number))
 
 
-def _place(member: MemberRecord) -> tuple[str, int, str]:
-    """Return the parts of a record that an answer confirms."""
+def _confirmed_parts(member: MemberRecord) -> tuple[str, int, str]:
     return (member.name, member.identity, member.address)

@@ -18,6 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+import attrs
+
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice
 from dynamo.kernel.gossip.swim.introductions import Introductions
@@ -36,11 +38,6 @@ from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, index_of, is_first
 
-SEEK = ("seek", "")
-EXCHANGE = ("exchange", "")
-RECONNECT = ("reconnect", "")
-REMEMBER = ("remember", "")
-
 SEEK_GROWTH_MAX = 4
 """The wait between two attempts to join grows up to this many times `seed_interval`."""
 
@@ -57,93 +54,75 @@ def exchange_scale(members: int) -> int:
     return max(1, (members - 1).bit_length() - 4)
 
 
+@attrs.define(eq=False)
 class Joiner:
     """The part of the machine that decides with whom to exchange the full state, and when."""
 
-    def __init__(
-        self,
-        local: MachineState,
-        table: MemberTable,
-        post: Disseminator,
-        verdicts: LivenessRules,
-        prober: Prober,
-        introductions: Introductions,
-    ) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._verdicts = verdicts
-        self._prober = prober
-        self._introductions = introductions
-        self._claims = Refutation(local, post)
-        self._seeds: dict[str, str] = {}
-        """The seeds' addresses, each with the name of the member that answered there, or ""."""
-        self._remembered: dict[str, MemberRecord] = {}
-        """Members known from disk that no other node has mentioned since the start."""
-        self._wait = local.settings.seed_interval
-        """Seconds until the next attempt to join."""
-        self._tried: dict[str, float] = {}
-        """Time of the last attempt to reach each lost member, by name, and each silent seed, by
-        address."""
-        self._stranger_at = float("-inf")
-        """Time at which this node last asked an unknown sender for a full exchange."""
-        self._is_new = not local.claimed
-        """True if this node has started with an empty disk."""
-        self.joined = False
-        """True if this node belongs to a cluster, even if only to one that it founded itself."""
-
-    @property
-    def claims(self) -> Refutation:
-        """This node's claim to its own name."""
-        return self._claims
-
-    def known_members(self) -> tuple[MemberRecord, ...]:
-        """Return all other members, also those from disk that no other node has mentioned yet."""
-        known = self._remembered | {entry.member.name: entry.member for entry in self._table}
-        return tuple(known.values())
-
-    def remembered(self, name: str) -> MemberRecord | None:
-        """Return a member known from disk that no other node has mentioned yet, or None."""
-        return self._remembered.get(name)
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _liveness: LivenessRules
+    _refutation: Refutation
+    _prober: Prober
+    _introductions: Introductions
+    _seeds: dict[str, str] = attrs.field(factory=dict)
+    """The seeds' addresses, each with the name of the member that answered there, or ""."""
+    _wait: float = 0.0
+    """Seconds until the next attempt to join."""
+    _tried: dict[str, float] = attrs.field(factory=dict)
+    """Time of the last attempt to reach each lost member, by name, and each silent seed, by
+    address."""
+    _stranger_at: float = float("-inf")
+    """Time at which this node last asked an unknown sender for a full exchange."""
+    _is_new: bool = False
+    """True if this node has started with an empty disk."""
+    joined: bool = False
+    """True if this node belongs to a cluster, even if only to one that it founded itself."""
 
     def start(self, seeds: Iterable[str], remembered: Iterable[MemberRecord]) -> None:
         """Start looking for the cluster. Found a new one if there is no address to ask."""
         local = self._local
+        self._wait, self._is_new = local.settings.seed_interval, not local.claimed
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
         for member in remembered:
             if member.name == local.me.name or validation_error(member):
                 continue
             if member.liveness is Liveness.LEFT:
-                self._verdicts.remember(member)
+                self._liveness.remember(member)
             else:
-                self._remembered[member.name] = member
+                self._table.remembered[member.name] = member
         if local.claimed:
-            self._claims.claim()
-        if self._remembered:
-            local.timers.set(REMEMBER, local.now + local.settings.remember_patience)
+            self._refutation.claim()
+        if self._table.remembered:
+            local.timers.set((self._add_unmentioned,), local.now + local.settings.remember_patience)
         self._found_if_alone()
         if not self.joined:
-            self.seek()
+            self._seek()
         # Nodes that start together should not exchange their states in step.
         spread = local.rng.uniform(0.5, 1)
-        local.timers.set(EXCHANGE, local.now + spread * local.settings.exchange_interval)
-        local.timers.set(RECONNECT, local.now + spread * local.settings.reconnect_interval)
+        local.timers.set((self._exchange,), local.now + spread * local.settings.exchange_interval)
+        local.timers.set((self._reconnect,), local.now + spread * local.settings.reconnect_interval)
 
-    def seek(self) -> None:
+    def stop(self) -> None:
+        """Start no more exchanges."""
+        for step in (self._seek, self._exchange, self._reconnect):
+            self._local.timers.cancel((step,))
+
+    def _seek(self) -> None:
         """Ask some of the known addresses for a full exchange, and schedule the next attempt."""
         local = self._local
         if self.joined:
             return
         addresses = dict.fromkeys(self._seeds)
-        addresses |= dict.fromkeys(m.address for m in self._remembered.values())
+        addresses |= dict.fromkeys(m.address for m in self._table.remembered.values())
         addresses |= dict.fromkeys(e.member.address for e in self._table if e.member.is_running)
         addresses.pop(local.me.address, None)
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(ExchangeState(address))
-        local.timers.set(SEEK, local.now + self._wait * local.rng.uniform(0.75, 1))
+        local.timers.set((self._seek,), local.now + self._wait * local.rng.uniform(0.75, 1))
         # While another node holds this node's name, ask often, to notice soon when that node has
         # gone. To ask the first member of the own host costs nothing.
-        if not self._claims.contested and is_first(local.me.name):
+        if not self._refutation.contested and is_first(local.me.name):
             self._wait = min(2 * self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
 
     def exchanged(self, remote: State, asked: str | None) -> None:
@@ -173,13 +152,13 @@ class Joiner:
             return
         # Without a secret, the peer's word about the holder of the name may not count yet.
         named = any(m.name == local.me.name and m.is_running for m in remote.members)
-        self._claims.contested = self._claims.contested and named
+        self._refutation.contested = self._refutation.contested and named
         self._take_over(remote, asked)
         if asked is not None and not local.stopped:
             self._answered(remote.origin, asked)
         self.joined = self.joined or (local.claimed and not local.stopped)
 
-    def exchange(self) -> None:
+    def _exchange(self) -> None:
         """Start a full exchange with a random live member."""
         local = self._local
         running = self._table.running
@@ -188,17 +167,17 @@ class Joiner:
             # A state grows with the processes of all hosts, but the cost of each must not.
             scale = max(scale, 2 * running // self._table.hosts_running(local.me.name))
         base = local.settings.exchange_interval * scale
-        local.timers.set(EXCHANGE, local.now + base * local.rng.uniform(0.9, 1.1))
+        local.timers.set((self._exchange,), local.now + base * local.rng.uniform(0.9, 1.1))
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
             self._ask(entry)
 
-    def reconnect(self) -> None:
+    def _reconnect(self) -> None:
         """Try to reach one lost member, or one seed at which no live member is known.
 
         They take turns, so each is tried again after as many attempts as there are of them.
         """
         local = self._local
-        local.timers.set(RECONNECT, local.now + local.settings.reconnect_interval)
+        local.timers.set((self._reconnect,), local.now + local.settings.reconnect_interval)
         lost = {e.member.name: e for e in self._table if self._is_lost(e.member)}
         seeds = [seed for seed, name in self._seeds.items() if self._silent(seed, name)]
         addresses = [*lost, *seeds]
@@ -208,7 +187,7 @@ class Joiner:
         local.rng.shuffle(addresses)
         pick = min(addresses, key=lambda address: self._tried.get(address, float("-inf")))
         self._tried = {
-            address: self._tried[address] for address in addresses if address in self._tried
+            each: at for each, at in self._tried.items() if each in lost or each in seeds
         }
         self._tried[pick] = local.now
         if pick in lost:
@@ -217,13 +196,13 @@ class Joiner:
         else:
             local.effects.append(ExchangeState(pick))
 
-    def overdue(self) -> None:
+    def _add_unmentioned(self) -> None:
         """Add the members known from disk that no other node has mentioned since the start. Those
         that were up are suspected."""
-        for name in sorted(self._remembered):
+        for name in sorted(self._table.remembered):
             if self._table.get(name) is None:
-                self._verdicts.remember(self._remembered[name])
-        self._remembered.clear()
+                self._liveness.remember(self._table.remembered[name])
+        self._table.remembered.clear()
 
     def meet(self, origin: MemberId, sender: str) -> None:
         """Ask the sender of a message for a full exchange, because it or its incarnation is
@@ -269,13 +248,9 @@ class Joiner:
                 return
             if validation_error(member):
                 self._local.add_count("bad_member")
-            elif not counts(member):
-                continue
-            elif member.name == self._local.me.name:
-                self._claims.handle_evidence(member, cause)
-            else:
-                self._verdicts.learn(Update(member, remote.origin.name), cause, exchange=True)
-                self._remembered.pop(member.name, None)
+            elif counts(member):
+                self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
+                self._table.remembered.pop(member.name, None)
 
     def _judge(
         self, remote: State, asked: str | None, cause: str
@@ -305,7 +280,7 @@ class Joiner:
         """Return True if this node knows the address from its seeds, its disk or its members."""
         if address in self._seeds:
             return True
-        members = [*self._remembered.values(), *(entry.member for entry in self._table)]
+        members = [*self._table.remembered.values(), *(entry.member for entry in self._table)]
         return any(member.address == address for member in members)
 
     def _answered(self, origin: MemberId, asked: str) -> None:
@@ -315,11 +290,11 @@ class Joiner:
             self._prober.correct_false_death(entry)
         if asked in self._seeds:
             self._seeds[asked] = origin.name
-        if self._claims.contested:
+        if self._refutation.contested:
             self._wait = local.settings.seed_interval
         # The peer's state named no live holder of this node's name, so the name can be claimed.
         elif not local.claimed:
-            self._claims.claim()
+            self._refutation.claim()
             local.effects.append(ExchangeState(asked, origin.name))
 
     def _found_if_alone(self) -> None:
@@ -328,9 +303,14 @@ class Joiner:
         Members that left for good do not count, because they never come back.
         """
         is_alone = all(entry.member.has_left for entry in self._table)
-        if not self._seeds and not self._remembered and is_alone and is_first(self._local.me.name):
+        if (
+            not self._seeds
+            and not self._table.remembered
+            and is_alone
+            and is_first(self._local.me.name)
+        ):
             if not self._local.claimed:
-                self._claims.claim()
+                self._refutation.claim()
             self.joined = True
 
 

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import attrs
+
 from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import Event
@@ -21,24 +23,21 @@ from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.gossip.swim.suspicion import Suspicion
 
-SUSPICION = "suspicion"
-
 MEMBERS_MAX = 10_000
 """Number of records held at most. If there are that many, new members are ignored."""
 
 
+@attrs.define(eq=False)
 class LivenessRules:
     """The part of the machine that applies evidence about other members to the table."""
 
-    def __init__(self, local: MachineState, table: MemberTable, post: Disseminator) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._suspicions: dict[str, Suspicion] = {}
-        """The running suspicions by the suspect's name."""
-        self.on_suspected: Callable[[Entry], None] = lambda entry: None
-        """Called with each member that others suspect, and that this node may want to probe
-        itself."""
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
+    """The running suspicions by the suspect's name."""
+    on_suspected: Callable[[Entry], None] = lambda entry: None
+    """`Prober.confirm`, which may probe a member that others suspect."""
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a record about another member that came from outside. `exchange` is True if it was
@@ -72,7 +71,7 @@ class LivenessRules:
         running = self._suspicions.get(name)
         if refused and running is not None:
             running.mark_refused(self._local.settings.refused_share)
-            self._time(name, running)
+            self._set_timer(name, running)
 
     def end_incarnation(self, entry: Entry, cause: str) -> None:
         """Declare a member dead because another node answers at its address."""
@@ -92,16 +91,14 @@ class LivenessRules:
             if member.liveness is Liveness.DEAD:
                 self._local.report_change("failed", member, None, cause)
             return
-        alive, suspected = (
-            member.with_liveness(Liveness.ALIVE),
-            member.with_liveness(Liveness.SUSPECT),
-        )
+        alive = member.with_liveness(Liveness.ALIVE)
+        suspected = member.with_liveness(Liveness.SUSPECT)
         self._table.put(alive, self._local.now)
         self._local.report_change("joined", alive, None, cause)
         self._begin(self._table.put(suspected, self._local.now))
         self._local.report_change("suspected", suspected, alive, "not heard of since the start")
 
-    def expire(self, name: str) -> None:
+    def _expire(self, name: str) -> None:
         """Declare a member dead because its suspicion has timed out.
 
         If the member has answered this node since the suspicion began, its refutation is probably
@@ -110,10 +107,10 @@ class LivenessRules:
         entry, running = self._table.get(name), self._suspicions.get(name)
         assert entry is not None, "a suspected member is in the table"
         assert running is not None, "each suspicion timer has a suspicion"
-        again = min(entry.vouched + running.low, running.start + running.high)
-        answered = self._local.settings.lifeguard and entry.vouched > running.start
+        again = min(entry.answered_at + running.low, running.start + running.high)
+        answered = self._local.settings.lifeguard and entry.answered_at > running.start
         if answered and again > self._local.now:
-            self._local.timers.set((SUSPICION, name), again)
+            self._local.timers.set((self._expire, name), again)
             self.on_suspected(entry)
             return
         count = len(running.confirmers)
@@ -143,7 +140,7 @@ class LivenessRules:
                 old = liveness is Liveness.LEFT and now - entry.since > settings.tombstone_seconds
                 if index < surplus or (old and not _stopped(entry.member)):
                     self._table.remove(entry.member.name)
-                    self._post.rumours.forget(entry.member.name)
+                    self._disseminator.rumours.forget(entry.member.name)
                     self._local.report_change("reaped", entry.member, entry.member, "forgotten")
 
     def _meet(self, update: Update, cause: str, exchange: bool) -> None:
@@ -155,10 +152,10 @@ class LivenessRules:
         if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard)):
             self._table.put(heard, self._local.now)
             self._local.report_change(_EVENTS[heard.liveness], heard, None, cause)
-            self._bound(heard)
+            self._limit_tombstones(heard)
         elif heard.liveness is Liveness.ALIVE or (heard.is_running and exchange):
             entry = self._table.put(heard.with_liveness(Liveness.ALIVE), self._local.now)
-            self._post.broadcast(Update(entry.member))
+            self._disseminator.broadcast(Update(entry.member))
             self._local.report_change("joined", entry.member, None, cause)
             if heard.liveness is Liveness.SUSPECT:
                 self._accept(entry, heard, update.source, cause)
@@ -166,19 +163,19 @@ class LivenessRules:
     def _accept(self, entry: Entry, heard: MemberRecord, source: str, cause: str) -> None:
         """Replace the record of a known member. All changes from evidence go through here."""
         before = entry.member
-        self._local.timers.cancel((SUSPICION, before.name))
+        self._local.timers.cancel((self._expire, before.name))
         self._suspicions.pop(before.name, None)
         self._table.put(heard, self._local.now)
         entry.accuser = "" if heard.liveness is Liveness.ALIVE else source
         if heard.liveness is Liveness.SUSPECT:
             self._begin(entry)
-        self._post.broadcast(Update(heard, entry.accuser))
+        self._disseminator.broadcast(Update(heard, entry.accuser))
         event = _event(before, heard)
         if event is not None:
             self._local.report_change(event, heard, before, cause)
-        self._bound(heard)
+        self._limit_tombstones(heard)
 
-    def _bound(self, member: MemberRecord) -> None:
+    def _limit_tombstones(self, member: MemberRecord) -> None:
         if not member.is_running:
             most = self._local.settings.tombstone_max
             # The margin avoids a search through the whole table for each further member.
@@ -188,22 +185,21 @@ class LivenessRules:
     def _begin(self, entry: Entry) -> None:
         local = self._local
         hosts = self._table.hosts_running(local.me.name)
-        running = suspicion.suspect(
-            local.settings, local.now, hosts, entry.accuser or local.me.name
-        )
+        accuser = entry.accuser or local.me.name
+        running = suspicion.suspect(local.settings, local.now, hosts, accuser)
         self._suspicions[entry.member.name] = running
-        self._time(entry.member.name, running)
+        self._set_timer(entry.member.name, running)
 
-    def _time(self, name: str, running: Suspicion) -> None:
+    def _set_timer(self, name: str, running: Suspicion) -> None:
         """Set the timer of a suspicion. If its time-out was shortened into the past, it ends
         now."""
-        self._local.timers.set((SUSPICION, name), max(running.ends_at, self._local.now))
+        self._local.timers.set((self._expire, name), max(running.ends_at, self._local.now))
 
     def _confirm(self, entry: Entry, source: str) -> None:
         running = self._suspicions.get(entry.member.name)
         if running is not None and running.confirm(source):
-            self._time(entry.member.name, running)
-            self._post.broadcast(Update(entry.member, source))
+            self._set_timer(entry.member.name, running)
+            self._disseminator.broadcast(Update(entry.member, source))
 
     def _answer_stale(self, entry: Entry) -> None:
         """Spread an accusation again, after somebody sent the older news that the member is alive.
@@ -211,15 +207,11 @@ class LivenessRules:
         The sender does not know the accusation yet. The accused member must also hear it, or it
         cannot refute it.
         """
-        patience = self._local.settings.probe_interval
-        quiet = self._local.now - entry.told >= patience
-        if (
-            entry.member.liveness is not Liveness.ALIVE
-            and quiet
-            and entry.member.name not in self._post.rumours
-        ):
+        is_accused = entry.member.liveness is not Liveness.ALIVE
+        is_quiet = self._local.now - entry.told >= self._local.settings.probe_interval
+        if is_accused and is_quiet and entry.member.name not in self._disseminator.rumours:
             entry.told = self._local.now
-            self._post.broadcast(Update(entry.member, entry.accuser))
+            self._disseminator.broadcast(Update(entry.member, entry.accuser))
 
 
 def _stopped(member: MemberRecord) -> bool:

@@ -29,19 +29,12 @@ Sources: Das, Gupta and Motivala, "SWIM" (DSN 2002); Dadgar, Phillips and Currey
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, assert_never
 
 import msgspec
 
 from dynamo.kernel.gossip.swim import (
-    dissemination,
-    indirect_probing,
-    introductions,
-    joining,
-    liveness_rules,
-    probing,
-    refutation,
     reminders,
 )
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
@@ -49,7 +42,6 @@ from dynamo.kernel.gossip.swim.effects import (
     Effect,
     GossipStopped,
     OperatorNotice,
-    PersistMembers,
     Reminded,
     ReminderEnded,
     SendDatagram,
@@ -62,10 +54,7 @@ from dynamo.kernel.gossip.swim.member import (
     Liveness,
     MemberId,
     MemberRecord,
-    Role,
-    Update,
     check,
-    validation_error,
 )
 from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
 from dynamo.kernel.gossip.swim.messages import (
@@ -80,12 +69,10 @@ from dynamo.kernel.gossip.swim.messages import (
     size,
 )
 from dynamo.kernel.gossip.swim.probing import Outcome, Prober
+from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.reminders import Reminders
 from dynamo.kernel.gossip.swim.settings import GossipSettings
-from dynamo.kernel.gossip.swim.state import NEVER, PERSIST, Awareness, MachineState
-
-LINGER = ("linger", "")
-REAP = ("reap", "")
+from dynamo.kernel.gossip.swim.state import NEVER, Awareness, MachineState
 
 
 class SwimMachine:
@@ -104,33 +91,23 @@ class SwimMachine:
         """Create the machine. `secret` is True if the cluster has a shared secret, so that only
         members can send messages to this node."""
         check(me)
-        limit = settings.awareness_max if settings.lifeguard else 1
+        awareness = Awareness(settings.awareness_max if settings.lifeguard else 1)
         me = me.with_incarnation(me.incarnation, Liveness.ALIVE)
-        self._local = MachineState(settings, me, cluster, rng, Awareness(limit), secret)
-        self._table = MemberTable(rng)
-        self._post = Disseminator(self._local, self._table)
-        self._verdicts = LivenessRules(self._local, self._table, self._post)
-        self._prober = Prober(self._local, self._table, self._post, self._verdicts)
-        self._relays = IndirectProbes(self._local, self._table, self._post)
-        self._reminders = Reminders(self._local, self._table, self._post, self._verdicts)
-        self._introductions = Introductions(
-            self._local,
-            self._table,
-            self._post,
-            self._take,
-            lambda name: self._joiner.remembered(name),
-        )
+        self._table = table = MemberTable(rng)
+        self._local = local = MachineState(settings, me, cluster, rng, table, awareness, secret)
+        self._disseminator = Disseminator(local, table)
+        shared = (local, table, self._disseminator)
+        self._refutation = Refutation(local, self._disseminator)
+        self._liveness = LivenessRules(*shared)
+        self._prober = Prober(*shared, self._liveness)
+        self._relays = IndirectProbes(*shared)
+        self._reminders = Reminders(*shared, self._liveness)
+        self._introductions = Introductions(*shared, self._liveness, self._refutation)
         self._joiner = Joiner(
-            self._local,
-            self._table,
-            self._post,
-            self._verdicts,
-            self._prober,
-            self._introductions,
+            *shared, self._liveness, self._refutation, self._prober, self._introductions
         )
         self._remembered = tuple(remembered)
         self._started = False
-        self._handlers = self._timer_table()
 
     # State that callers may read.
 
@@ -162,12 +139,12 @@ class SwimMachine:
     @property
     def pending(self) -> int:
         """The number of updates that still have to be gossiped."""
-        return len(self._post.rumours)
+        return len(self._disseminator.rumours)
 
     @property
     def counters(self) -> dict[str, int]:
         """Counts of the events that are worth a metric, by the event's name."""
-        return {**self._local.counts, "rumours_dropped": self._post.rumours.dropped}
+        return {**self._local.counts, "rumours_dropped": self._disseminator.rumours.dropped}
 
     def member(self, name: str) -> MemberRecord | None:
         """Return the record of a member, which may be this node, or None if the name is unknown."""
@@ -196,7 +173,7 @@ class SwimMachine:
         self._local.now = now
         self._started = True
         self._prober.start()
-        self._local.timers.set(REAP, now + self._local.settings.tombstone_seconds / 8)
+        self._local.timers.set((self._reap,), now + self._local.settings.tombstone_seconds / 8)
         self._joiner.start(seeds, self._remembered)
         self._remembered = ()
         return self._leave_call()
@@ -205,15 +182,8 @@ class SwimMachine:
         """Handle a datagram that came from the address `sender`."""
         if not self._enter_call(now):
             return []
-        origin = message.origin
         self._local.add_count("received")
-        known = self._local.trusts_hearsay or self._introductions.knows(origin)
-        for update in message.updates:
-            # Without a secret, a stranger may only speak for itself.
-            if known or update.member.name == origin.name:
-                self._learn(update, origin, known)
-            else:
-                self._local.add_count("hearsay")
+        self._introductions.hear(message)
         if not self._local.stopped:
             self._answer(sender, message)
         return self._leave_call()
@@ -223,7 +193,8 @@ class SwimMachine:
         if not self._enter_call(now):
             return []
         while not self._local.stopped and (key := self._local.timers.pop_due(now)):
-            self._handlers[key[0]](key[1])
+            method, *arguments = key
+            method(*arguments)
         return self._leave_call()
 
     def receive_state(self, now: float, remote: State, asked: str | None = None) -> list[Effect]:
@@ -272,33 +243,16 @@ class SwimMachine:
             self._reminders.complain(name)
         return self._leave_call()
 
-    def update_description(
-        self,
-        now: float,
-        *,
-        role: Role | None = None,
-        weight: float | None = None,
-        meta: bytes | None = None,
-        layout: int | None = None,
-        synced: int | None = None,
-    ) -> list[Effect]:
-        """Change what this node publishes about itself. Values that are None stay as they are.
+    def update_description(self, now: float, **changes: Any) -> list[Effect]:
+        """Change fields of this node's own `MemberRecord`, and publish it.
 
         Raises `TooLarge` or `BadRequest` if the new record is not valid.
         """
-        wanted: dict[str, Any] = {
-            "role": role,
-            "weight": weight,
-            "meta": meta,
-            "layout": layout,
-            "synced": synced,
-        }
-        given = {field: value for field, value in wanted.items() if value is not None}
-        described = check(msgspec.structs.replace(self._local.me, **given))
+        described = check(msgspec.structs.replace(self._local.me, **changes))
         if self._enter_call(now) and described != self._local.me:
             self._local.me = described
             if self._local.claimed:
-                self._joiner.claims.claim()
+                self._refutation.claim()
         return self._leave_call()
 
     def announce_stop(self, now: float) -> list[Effect]:
@@ -310,14 +264,16 @@ class SwimMachine:
             return self._leave_call()
         local = self._local
         local.raise_incarnation(local.me.incarnation + 1, Liveness.LEFT)
-        for key in (probing.ROUND, joining.SEEK, joining.EXCHANGE, joining.RECONNECT):
-            local.timers.cancel(key)
-        self._post.broadcast_self()
+        local.timers.cancel((self._prober.probe_next,))
+        self._joiner.stop()
+        self._disseminator.broadcast_self()
         # Tell some members at once, without waiting for a gossip round.
-        for entry in self._table.sample(self._post.retransmit_limit, lambda e: e.member.is_running):
-            self._post.send_record(entry.member.address, local.me)
-        alone = self._table.running == 1
-        local.timers.set(LINGER, now if alone else now + local.settings.leave_linger)
+        for entry in self._table.sample(
+            self._disseminator.retransmit_limit, lambda e: e.member.is_running
+        ):
+            self._disseminator.send_record(entry.member.address, local.me)
+        linger = local.settings.leave_linger if self._table.running > 1 else 0
+        local.timers.set((local.stop, GossipStopped("left")), now + linger)
         return self._leave_call()
 
     # Internals.
@@ -335,7 +291,7 @@ class SwimMachine:
         local.now = max(now, local.now)
         if local.settings.lifeguard and late > local.settings.stall_min:
             local.timers.postpone_all(late)
-            self._verdicts.shift(late)
+            self._liveness.shift(late)
             local.add_count("stalls")
             if late > local.settings.probe_timeout:
                 local.awareness.change_by(1)
@@ -349,21 +305,6 @@ class SwimMachine:
         )
         effects, local.effects = local.effects, []
         return effects
-
-    def _learn(self, update: Update, origin: MemberId, known: bool) -> None:
-        cause = f"told by {origin.name}"
-        if validation_error(update.member):
-            self._local.add_count("bad_member")
-        elif self._local.stopped:
-            return
-        elif self._local.trusts_hearsay or self._introductions.counts(update, cause, member=known):
-            self._take(update, cause)
-
-    def _take(self, update: Update, cause: str) -> None:
-        if update.member.name == self._local.me.name:
-            self._joiner.claims.handle_evidence(update.member, cause)
-        else:
-            self._verdicts.learn(update, cause)
 
     def _answer(self, sender: str, message: Message) -> None:
         origin = message.origin
@@ -382,7 +323,7 @@ class SwimMachine:
                 # the ping would let an attacker multiply traffic towards that address. So would an
                 # ack after another answer.
                 if self._local.secret or near or self._sent_to(sender) + size(ack) <= size(message):
-                    self._post.send(sender, ack, reader)
+                    self._disseminator.send(sender, ack, reader)
             case PingRequest():
                 if self._local.secret or reader is not None:
                     self._relays.request(sender, message)
@@ -439,42 +380,13 @@ class SwimMachine:
         that a short forged datagram cannot make this node send a long one to a victim.
         """
         if self._local.secret:
-            self._post.send_record(sender, member)
+            self._disseminator.send_record(sender, member)
         elif origin.identity == member.identity:
-            self._post.send_record(member.address, member)
+            self._disseminator.send_record(member.address, member)
         else:
             self._joiner.meet(origin, sender)
 
-    def _timer_table(self) -> dict[str, Callable[[str], None]]:
-        return {
-            probing.ROUND[0]: lambda _: self._prober.probe_next(),
-            probing.TIMEOUT: lambda number: self._prober.ask_helpers(int(number)),
-            probing.DEADLINE: lambda number: self._prober.fail(int(number)),
-            indirect_probing.NACK: lambda number: self._relays.nack(int(number)),
-            indirect_probing.RELAY: lambda number: self._relays.expire(int(number)),
-            liveness_rules.SUSPICION: self._verdicts.expire,
-            introductions.INTRODUCE: lambda number: self._introductions.again(int(number)),
-            reminders.REMIND: lambda number: self._reminders.repeat(int(number)),
-            dissemination.GOSSIP[0]: lambda _: self._post.gossip(),
-            joining.SEEK[0]: lambda _: self._joiner.seek(),
-            joining.EXCHANGE[0]: lambda _: self._joiner.exchange(),
-            joining.RECONNECT[0]: lambda _: self._joiner.reconnect(),
-            joining.REMEMBER[0]: lambda _: self._joiner.overdue(),
-            refutation.CONTEST[0]: lambda _: self._joiner.claims.give_up(),
-            PERSIST[0]: lambda _: self._persist(),
-            REAP[0]: lambda _: self._reap(),
-            LINGER[0]: lambda _: self._end(),
-        }
-
-    def _persist(self) -> None:
-        self._local.effects.append(PersistMembers(self._joiner.known_members()))
-
     def _reap(self) -> None:
         local = self._local
-        local.timers.set(REAP, local.now + local.settings.tombstone_seconds / 8)
-        self._verdicts.reap()
-
-    def _end(self) -> None:
-        self._local.stopped = True
-        self._local.timers.clear()
-        self._local.effects.append(GossipStopped("left"))
+        local.timers.set((self._reap,), local.now + local.settings.tombstone_seconds / 8)
+        self._liveness.reap()

@@ -65,11 +65,6 @@ class Role(IntEnum):
     ACTIVE = 1
     LEAVING = 2
 
-    @property
-    def word(self) -> str:
-        """The name shown to people, such as "active"."""
-        return self.name.lower()
-
 
 class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     """Everything that the cluster gossips about one member."""

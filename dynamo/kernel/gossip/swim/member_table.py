@@ -27,7 +27,7 @@ class Entry:
     accuser: str = ""
     """Name of the member that reported this one as suspect, dead or left. Empty for a live
     member."""
-    vouched: float = float("-inf")
+    answered_at: float = float("-inf")
     """Time at which the member last answered a question of this node."""
     asked: float = float("-inf")
     """Time at which this node last began to probe the member."""
@@ -51,6 +51,8 @@ class MemberTable:
         self._counts = dict.fromkeys(Liveness, 0)
         self._running: dict[str, set[str]] = {}
         """The names of the members that are believed to be up, by host."""
+        self.remembered: dict[str, MemberRecord] = {}
+        """Members known from disk that no other node has mentioned since the start."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -61,6 +63,11 @@ class MemberTable:
     def get(self, name: str) -> Entry | None:
         """Return the member's entry, or None if the name is unknown."""
         return self._entries.get(name)
+
+    def known_members(self) -> tuple[MemberRecord, ...]:
+        """Return all records, with those that are only `remembered`."""
+        known = self.remembered | {entry.member.name: entry.member for entry in self}
+        return tuple(known.values())
 
     def count(self, liveness: Liveness) -> int:
         """Return the number of members with this liveness."""
@@ -95,7 +102,7 @@ class MemberTable:
                 entry.since = now
             # Another process has the name now. The old one's answers prove nothing about it.
             if entry.member.identity != member.identity:
-                entry.vouched, entry.blocked = float("-inf"), False
+                entry.answered_at, entry.blocked = float("-inf"), False
             entry.member = member
         self._counts[member.liveness] += 1
         self._note_running(member.name, member.is_running)

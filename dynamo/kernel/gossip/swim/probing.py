@@ -32,10 +32,6 @@ from dynamo.kernel.gossip.swim.messages import Ping, PingRequest
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first
 
-ROUND = ("round", "")
-TIMEOUT = "timeout"
-DEADLINE = "deadline"
-
 PROBES_MAX = 64
 """Number of probes that may run at the same time."""
 
@@ -70,24 +66,24 @@ class Probe:
     """True if the target's port refused a TCP connection."""
 
 
+@attrs.define(eq=False)
 class Prober:
     """The probes that this node makes for itself."""
 
-    def __init__(
-        self, local: MachineState, table: MemberTable, post: Disseminator, verdicts: LivenessRules
-    ) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._verdicts = verdicts
-        self._probes: dict[int, Probe] = {}
-        verdicts.on_suspected = self.confirm
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _liveness: LivenessRules
+    _probes: dict[int, Probe] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self._liveness.on_suspected = self.confirm
 
     def start(self) -> None:
         """Schedule the first probe at a random time, so that nodes started together do not probe
         in step."""
         wait = self._local.rng.uniform(0, self._local.settings.probe_interval)
-        self._local.timers.set(ROUND, self._local.now + wait)
+        self._local.timers.set((self.probe_next,), self._local.now + wait)
 
     def probe_next(self) -> None:
         """Probe the next member in the probe order, and schedule the probe after it."""
@@ -95,7 +91,7 @@ class Prober:
         interval = local.settings.probe_interval
         if not is_first(local.me.name):
             interval *= max(FURTHER_SLOWER_MIN, 1 + len(self._table.running_beside(local.me.name)))
-        local.timers.set(ROUND, local.now + local.awareness.scale(interval))
+        local.timers.set((self.probe_next,), local.now + local.awareness.scale(interval))
         # Probes within its host do not use up the turn of a first member, which watches the others.
         watches_hosts = is_first(local.me.name) and self._table.hosts_running(local.me.name) > 1
         while (entry := self._table.next_target()) is not None:
@@ -113,8 +109,10 @@ class Prober:
         self._probes[number] = Probe(member, number)
         entry.asked = local.now
         wait = local.awareness.scale
-        local.timers.set((TIMEOUT, str(number)), local.now + wait(local.settings.probe_timeout))
-        local.timers.set((DEADLINE, str(number)), local.now + wait(local.settings.probe_deadline))
+        local.timers.set(
+            (self._ask_helpers, number), local.now + wait(local.settings.probe_timeout)
+        )
+        local.timers.set((self._fail, number), local.now + wait(local.settings.probe_deadline))
         self.ping(entry, number)
 
     def ping(self, entry: Entry, number: int = 0) -> None:
@@ -122,7 +120,7 @@ class Prober:
         held dead, so that it can refute."""
         member = entry.member
         message = Ping(self._local.origin, number, member.name, member.identity)
-        self._post.send(member.address, message, entry)
+        self._disseminator.send(member.address, message, entry)
 
     def confirm(self, entry: Entry) -> None:
         """Perhaps probe a member that others suspect. The decision is random."""
@@ -147,7 +145,7 @@ class Prober:
 
         If the member is held dead, it is told so and can refute.
         """
-        entry.vouched = self._local.now
+        entry.answered_at = self._local.now
         for probe in list(self._probes.values()):
             if probe.member.name == entry.member.name:
                 self._finish(probe)
@@ -156,7 +154,7 @@ class Prober:
             entry.told = self._local.now
             self.ping(entry)
 
-    def ask_helpers(self, number: int) -> None:
+    def _ask_helpers(self, number: int) -> None:
         """Ask helpers to ping the target too, because it did not answer in time. Also try it over
         TCP."""
         probe = self._probes[number]
@@ -175,7 +173,7 @@ class Prober:
             max(1, int(1000 * patience)),
         )
         for entry in chosen:
-            self._post.send(entry.member.address, request, entry)
+            self._disseminator.send(entry.member.address, request, entry)
         if settings.stream_probe and settings.lifeguard:
             local.effects.append(ProbeByStream(member, number))
 
@@ -227,26 +225,22 @@ class Prober:
             # node is refused.
             rest = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
             probe.refused = True
-            local.timers.set_earlier((DEADLINE, str(number)), local.now + rest)
+            local.timers.set_earlier((self._fail, number), local.now + rest)
         elif outcome == "other":
             self._answered_as(probe, "another member")
 
-    def fail(self, number: int) -> None:
+    def _fail(self, number: int) -> None:
         """Suspect the target, because no answer came before the deadline."""
         probe = self._probes[number]
         self._finish(probe)
         # Missing nacks mean that this node itself may be cut off. A refused connection proves that
         # it is not.
-        if self._local.settings.lifeguard and not probe.refused:
+        if not probe.refused:
             self._local.awareness.change_by(len(probe.missing) if probe.helpers else 1)
         entry = self._table.get(probe.member.name)
-        if (
-            entry is not None
-            and entry.member.claim == probe.member.claim
-            and entry.member.is_running
-        ):
+        if entry and entry.member.claim == probe.member.claim and entry.member.is_running:
             self._local.add_count("probes_failed")
-            self._verdicts.suspect(entry, refused=probe.refused)
+            self._liveness.suspect(entry, refused=probe.refused)
             for other in self._table.running_beside(entry.member.name):
                 self.probe_soon(other)
 
@@ -264,17 +258,16 @@ class Prober:
         self._finish(probe)
         entry = self._table.get(probe.member.name)
         if entry is not None and entry.member.claim == probe.member.claim:
-            self._verdicts.end_incarnation(entry, f"its address answers as {name}")
+            self._liveness.end_incarnation(entry, f"its address answers as {name}")
 
     def _succeed(self, probe: Probe) -> None:
         self._finish(probe)
-        if self._local.settings.lifeguard:
-            self._local.awareness.change_by(-1)
+        self._local.awareness.change_by(-1)
         entry = self._table.get(probe.member.name)
         if entry is not None and entry.member.identity == probe.member.identity:
-            entry.vouched = self._local.now
+            entry.answered_at = self._local.now
 
     def _finish(self, probe: Probe) -> None:
         self._probes.pop(probe.number, None)
-        self._local.timers.cancel((TIMEOUT, str(probe.number)))
-        self._local.timers.cancel((DEADLINE, str(probe.number)))
+        self._local.timers.cancel((self._ask_helpers, probe.number))
+        self._local.timers.cancel((self._fail, probe.number))

@@ -19,8 +19,6 @@ from dynamo.kernel.gossip.swim.effects import ExchangeState, GossipStopped, Oper
 from dynamo.kernel.gossip.swim.member import INCARNATION_MAX, MemberRecord
 from dynamo.kernel.gossip.swim.state import NEVER, MachineState
 
-CONTEST = ("contest", "")
-
 TAKEOVER_LEAP = 1024
 """The step above the incarnation of a dead member by which a new node claims its name."""
 
@@ -28,9 +26,9 @@ TAKEOVER_LEAP = 1024
 class Refutation:
     """This node's claim to its own name."""
 
-    def __init__(self, local: MachineState, post: Disseminator) -> None:
+    def __init__(self, local: MachineState, disseminator: Disseminator) -> None:
         self._local = local
-        self._post = post
+        self._disseminator = disseminator
         self.contested = False
         """True while a live member holds the name and this node waits for it to go."""
         self._objected = self._looked = float("-inf")
@@ -55,17 +53,17 @@ class Refutation:
             self._local.add_count("name_conflicts")
             self._object_to(heard)
 
-    def give_up(self) -> None:
+    def _give_up(self) -> None:
         """Stop, because another member has held the name for longer than `name_patience`."""
         if not self._local.claimed:
-            self._stop(None)
+            self._local.stop(GossipStopped("name_taken"))
 
     def _object_to(self, rival: MemberRecord) -> None:
         """Tell the others, and a process with a lower claim to the name, that the name is taken."""
         local = self._local
         if local.now - self._objected >= local.settings.gossip_interval:
             self._objected = local.now
-            self._post.broadcast_self()
+            self._disseminator.broadcast_self()
             if rival.address != local.me.address:
                 self._tell_of_me(rival.address)
 
@@ -80,10 +78,9 @@ class Refutation:
         if heard.incarnation == local.me.incarnation and heard.liveness <= local.me.liveness:
             return
         local.raise_incarnation(heard.incarnation + 1)
-        self._post.broadcast_self()
+        self._disseminator.broadcast_self()
         if not local.is_stopping:
-            if local.settings.lifeguard:
-                local.awareness.change_by(1)
+            local.awareness.change_by(1)
             local.add_count("refutations")
             local.effects.append(OperatorNotice("refuted", heard.liveness.word, cause))
 
@@ -95,7 +92,7 @@ class Refutation:
         """
         local = self._local
         if local.secret:
-            self._post.send_record(address, local.me)
+            self._disseminator.send_record(address, local.me)
         else:
             local.effects.append(ExchangeState(address, local.me.name))
 
@@ -119,19 +116,14 @@ class Refutation:
             local.raise_incarnation(heard.incarnation + TAKEOVER_LEAP)
             self._announce_claim()
         elif local.claimed:
-            self._stop(heard)
+            local.stop(GossipStopped("name_taken", heard))
         else:
             self.contested = True
-            if local.timers.due_at(CONTEST) == NEVER:
+            if local.timers.due_at((self._give_up,)) == NEVER:
                 local.effects.append(OperatorNotice("name_contended", heard.name, heard.address))
-                local.timers.set(CONTEST, local.now + local.settings.name_patience)
+                local.timers.set((self._give_up,), local.now + local.settings.name_patience)
 
     def _announce_claim(self) -> None:
         self.contested = False
-        self._local.timers.cancel(CONTEST)
-        self._post.broadcast_self()
-
-    def _stop(self, winner: MemberRecord | None) -> None:
-        self._local.stopped = True
-        self._local.timers.clear()
-        self._local.effects.append(GossipStopped("name_taken", winner))
+        self._local.timers.cancel((self._give_up,))
+        self._disseminator.broadcast_self()

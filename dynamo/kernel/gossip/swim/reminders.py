@@ -19,8 +19,6 @@ from dynamo.kernel.gossip.swim.messages import Reminder
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.gossip.swim.state import MachineState
 
-REMIND = "remind"
-
 SUSPECT_AFTER = 3
 """Number of unanswered datagrams after which the member is suspected."""
 
@@ -52,17 +50,15 @@ class Waiting:
         return self.suspected is not None and member.incarnation > self.suspected
 
 
+@attrs.define(eq=False)
 class Reminders:
     """The reminders that this node sends."""
 
-    def __init__(
-        self, local: MachineState, table: MemberTable, post: Disseminator, verdicts: LivenessRules
-    ) -> None:
-        self._local = local
-        self._table = table
-        self._post = post
-        self._verdicts = verdicts
-        self._waiting: dict[int, Waiting] = {}
+    _local: MachineState
+    _table: MemberTable
+    _disseminator: Disseminator
+    _liveness: LivenessRules
+    _waiting: dict[int, Waiting] = attrs.field(factory=dict)
 
     def remind(self, name: str, number: int, *, is_deaf: bool = False) -> None:
         """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
@@ -76,16 +72,16 @@ class Reminders:
             self._local.effects.append(ReminderEnded(number))
             return
         self._waiting[number] = Waiting(name, 0 if is_deaf else SUSPECT_AFTER)
-        self.repeat(number)
+        self._repeat(number)
 
     def complain(self, name: str) -> None:
         """Tell a member that this node cannot reach its TCP port. Nothing waits for the answer."""
         entry = self._table.get(name)
         if entry is not None and entry.member.is_running:
             message = Reminder(self._local.origin, 0, is_unreachable=True)
-            self._post.send(entry.member.address, message)
+            self._disseminator.send(entry.member.address, message)
 
-    def repeat(self, number: int) -> None:
+    def _repeat(self, number: int) -> None:
         """Send a reminder once more, unless it is over."""
         waiting = self._waiting[number]
         entry = self._table.get(waiting.name)
@@ -98,12 +94,12 @@ class Reminders:
             if waiting.sent == waiting.suspect_after:
                 waiting.suspected = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
-                    self._verdicts.suspect(entry, refused=False)
-                self._post.send_news(entry)
+                    self._liveness.suspect(entry, refused=False)
+                self._disseminator.send_news(entry)
             waiting.sent += 1
             self._send(entry, number)
             later = self._local.now + step_s(self._local.settings)
-            self._local.timers.set((REMIND, str(number)), later)
+            self._local.timers.set((self._repeat, number), later)
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it answers no reminder."""
@@ -115,9 +111,9 @@ class Reminders:
 
     def _send(self, entry: Entry, number: int) -> None:
         # It carries no updates, because they would be lost on an older release.
-        self._post.send(entry.member.address, Reminder(self._local.origin, number))
+        self._disseminator.send(entry.member.address, Reminder(self._local.origin, number))
 
     def _end(self, number: int) -> None:
         del self._waiting[number]
-        self._local.timers.cancel((REMIND, str(number)))
+        self._local.timers.cancel((self._repeat, number))
         self._local.effects.append(ReminderEnded(number))

@@ -7,15 +7,24 @@ from __future__ import annotations
 
 import heapq
 import random
+from typing import Any
 
 import attrs
 
-from dynamo.kernel.gossip.swim.effects import Effect, Event, MemberChanged, PersistIncarnation
+from dynamo.kernel.gossip.swim.effects import (
+    Effect,
+    Event,
+    GossipStopped,
+    MemberChanged,
+    PersistIncarnation,
+    PersistMembers,
+)
 from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
+from dynamo.kernel.gossip.swim.member_table import MemberTable
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 
-Key = tuple[str, str]
-"""The kind of a timer, and the member or the number it belongs to ("" if there is just one)."""
+Key = tuple[Any, ...]
+"""The method that a timer calls, followed by its arguments."""
 
 NEVER = float("inf")
 
@@ -75,12 +84,12 @@ class Timers:
     def postpone_all(self, seconds: float) -> None:
         """Put off all keys by the same time, in their old order."""
         order = sorted((at, count, key) for at, count, key in self._heap if self._at.get(key) == at)
-        self._at.clear()
-        self._heap.clear()
+        self.clear()
         for at, _, key in order:
             self.set(key, at + seconds)
 
 
+@attrs.define(eq=False)
 class Awareness:
     """The node's estimate of its own health (Lifeguard §IV-A, LHA-Probe).
 
@@ -90,10 +99,9 @@ class Awareness:
     time-outs are multiplied by (score + 1). So a slow node accuses others less often.
     """
 
-    def __init__(self, limit: int) -> None:
-        self.limit = limit
-        """Number of possible scores. 1 switches the estimate off."""
-        self.score = 0
+    limit: int
+    """Number of possible scores. 1 switches the estimate off."""
+    score: int = 0
 
     def change_by(self, delta: int) -> None:
         """Raise the score by `delta`, or lower it if `delta` is negative."""
@@ -102,9 +110,6 @@ class Awareness:
     def scale(self, seconds: float) -> float:
         """Return a time-out or an interval of the probes, adapted to the score."""
         return seconds * (self.score + 1)
-
-
-PERSIST = ("persist", "")
 
 
 @attrs.define
@@ -116,6 +121,7 @@ class MachineState:
     """The node's own record."""
     cluster: str
     rng: random.Random
+    table: MemberTable
     awareness: Awareness
     secret: bool = True
     """True if the cluster has a shared secret, so that only members can send messages to this
@@ -164,7 +170,16 @@ class MachineState:
     ) -> None:
         """Report a changed member to the caller, and have the member list stored soon."""
         self.effects.append(MemberChanged(event, member, before, cause))
-        self.timers.set_earlier(PERSIST, self.now + self.settings.persist_delay)
+        self.timers.set_earlier((self._persist,), self.now + self.settings.persist_delay)
+
+    def _persist(self) -> None:
+        self.effects.append(PersistMembers(self.table.known_members()))
+
+    def stop(self, effect: GossipStopped) -> None:
+        """End the machine."""
+        self.stopped = True
+        self.timers.clear()
+        self.effects.append(effect)
 
     def add_count(self, what: str) -> None:
         """Count one event for the metrics."""
