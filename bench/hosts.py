@@ -59,7 +59,7 @@ def files(hosts: int, processes: int) -> None:
     cluster.run(1)
     holders: dict[bytes, list[str]] = {}
     for name, machine in world.hosts.items():
-        for row, _ in machine.drive.durable().scan("records", b""):
+        for row, _ in machine.drive.view().scan("records", b""):
             holders.setdefault(row, []).append(name)
     copies = Counter(len(names) for names in holders.values())
     twice = sum(len(hosts_of(names)) < len(names) for names in holders.values())

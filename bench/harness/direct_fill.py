@@ -30,8 +30,8 @@ from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_rows import decode
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.sim.world.history import etag_of
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.disk import build_records, now
+from tests.support.memory_chunks import MemoryChunks
 
 AT_ONCE = 1000
 """Objects in a commit."""

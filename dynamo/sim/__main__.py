@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
@@ -109,8 +109,7 @@ def _sweep(seeds: Sequence[int], jobs: int, retries: bool) -> int:
 
 
 def _story(plan: Plan, *, traced: bool, retries: bool) -> int:
-    write: Callable[[str], object] | None = print if traced else None
-    outcome = running.run(plan, traced=traced, write=write)
+    outcome = running.run(plan, traced=traced, write=print if traced else None)
     if traced:
         if outcome.tally.violations:
             for line in failure(outcome.seed, tuple(outcome.tally.violations), retries=retries):
@@ -138,7 +137,6 @@ def _shrink(plan: Plan, out: str, runs: int) -> int:
             f"  {len(plan.faults)} faults, {len(plan.operations)} operations", file=sys.stderr
         ),
     )
-    small = plan
     try:
         small = shrinker.shrink(plan)
     except KeyboardInterrupt:

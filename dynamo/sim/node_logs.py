@@ -7,25 +7,24 @@ node that says that it cannot start.
 from __future__ import annotations
 
 import re
-from types import TracebackType
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from twisted.logger import (
     ILogObserver,
     LogEvent,
     LogLevel,
+    LogPublisher,
     formatEvent,
     globalLogBeginner,
     globalLogPublisher,
 )
-from zope.interface import implementer
+from zope.interface import provider
 
 from dynamo import log
 from dynamo.sim.world.reactor import current
 from dynamo.sim.world.tally import Tally
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import World
+from dynamo.sim.world.world import World
 
 INVARIANT = "log"
 TRACEBACK_LINES = 6
@@ -36,51 +35,33 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 
 def silence() -> None:
     """Keep the log of this process off the screen. Call this once for each process."""
-    globalLogBeginner.beginLoggingTo([_Nobody()], redirectStandardIO=False)
+    globalLogBeginner.beginLoggingTo([LogPublisher()], redirectStandardIO=False)
 
 
-@implementer(ILogObserver)
-class _Nobody:
-    def __call__(self, event: LogEvent) -> None:
-        """Ignore the event."""
+@contextmanager
+def watching_logs(world: World, tally: Tally) -> Iterator[None]:
+    """Read every log event of this process while the context is open."""
 
-
-@implementer(ILogObserver)
-class Listener:
-    """A context manager that receives every log event of this process."""
-
-    def __init__(self, world: World, tally: Tally) -> None:
-        self._world = world
-        self._tally = tally
-        self._level = ""
-
-    def __enter__(self) -> Listener:
-        self._level = log.level()
-        log.set_level("info")
-        globalLogPublisher.addObserver(self)
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        globalLogPublisher.removeObserver(self)
-        log.set_level(self._level)
-
-    def __call__(self, event: LogEvent) -> None:
+    @provider(ILogObserver)
+    def observe(event: LogEvent) -> None:
         level = event.get("log_level", LogLevel.info)
         ours = str(event.get("log_namespace", "")).startswith("dynamo")
         if level < (LogLevel.info if ours else LogLevel.warn):
             return
-        failure = event.get("log_failure")
         who, text = current[0] or "sim", _told(event)
-        self._world.trace.add(who, f"log {level.name}: {text}")
-        refusal = any(words in text for words in _REFUSALS)
-        if failure is not None or (level is LogLevel.critical and not refusal):
-            past = self._world.schedule.now - self._world.began
-            self._tally.broken(INVARIANT, past, f"{who}: {text}")
+        world.trace.add(who, f"log {level.name}: {text}")
+        is_alarm = level is LogLevel.critical and not any(words in text for words in _REFUSALS)
+        if event.get("log_failure") is not None or is_alarm:
+            tally.broken(INVARIANT, world.elapsed(), f"{who}: {text}")
+
+    before = log.level()
+    log.set_level("info")
+    globalLogPublisher.addObserver(observe)
+    try:
+        yield
+    finally:
+        globalLogPublisher.removeObserver(observe)
+        log.set_level(before)
 
 
 def _told(event: LogEvent) -> str:

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from dynamo.sim.faults import faults
-from dynamo.sim.oracle import INVARIANTS
+from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.run import Outcome
 from dynamo.sim.seed_workers import Crash
-from dynamo.sim.world.tally import Violation
+from dynamo.sim.world.tally import Tally, Violation
 
 ENOUGH_SEEDS = 100
 """With so many seeds, every invariant and every kind of fault must have been tested."""
@@ -32,10 +32,7 @@ class Report:
     def __init__(self, *, retries: bool = False) -> None:
         self._retries = retries
         self.seeds = 0
-        self.exercised: Counter[str] = Counter()
-        """Number of successful checks, by invariant."""
-        self.violated: Counter[str] = Counter()
-        """Number of violations, by invariant."""
+        self.tally = Tally()
         self.injected: Counter[str] = Counter()
         """Number of faults, by kind."""
         self.failing: dict[int, tuple[Violation, ...]] = {}
@@ -50,13 +47,12 @@ class Report:
         self._cpu = 0.0
 
     def add(self, outcome: Outcome | Crash) -> None:
-        """Add the outcome of one seed."""
         self.seeds += 1
         if isinstance(outcome, Crash):
             self.crashes[outcome.seed] = outcome.text
             return
-        self.exercised.update(outcome.tally.exercised)
-        self.violated.update(v.invariant for v in outcome.tally.violations)
+        self.tally.exercised.update(outcome.tally.exercised)
+        self.tally.violations += outcome.tally.violations
         self.injected.update(outcome.faults)
         self.excused.update(outcome.excused)
         self._operations += outcome.operations.total()
@@ -78,22 +74,16 @@ class Report:
 
     def never(self) -> list[str]:
         """Return the invariants and kinds of fault that were never tested."""
-        kinds = [kind for kind in faults.KINDS if kind not in faults.NOT_YET]
-        missing = [f"invariant {name}" for name in _invariants() if not self.exercised[name]]
-        return missing + [f"fault {kind}" for kind in kinds if not self.injected[kind]]
+        missing = [f"invariant {name}" for name in _invariants() if not self.tally.exercised[name]]
+        return missing + [f"fault {kind}" for kind in faults.KINDS if not self.injected[kind]]
 
     def lines(self, real_seconds: float) -> Iterable[str]:
-        """Yield the lines of the report."""
-        for name in dict.fromkeys((*_invariants(), *self.violated)):
-            yield f"{name} exercised={self.exercised[name]} violated={self.violated[name]}"
+        yield from _counts(self.tally)
         for name, about in INVARIANTS.items():
-            if not about.exercised:
+            if about.why:
                 yield f"{name} not yet: {about.why}"
         for kind in faults.KINDS:
-            if kind not in faults.NOT_YET:
-                yield f"fault {kind} injected={self.injected[kind]}"
-        for kind, reason in faults.NOT_YET.items():
-            yield f"fault {kind} not yet: {reason}"
+            yield f"fault {kind} injected={self.injected[kind]}"
         for reason, count in sorted(self.excused.items()):
             yield f"excused, {reason}: {count}"
         yield (
@@ -139,15 +129,19 @@ def summary(outcome: Outcome, *, retries: bool = False) -> Iterable[str]:
         yield f"request {what} {count}"
     for kind, count in sorted(outcome.faults.items()):
         yield f"fault {kind} injected={count}"
-    violated = Counter(violation.invariant for violation in outcome.tally.violations)
-    for name in dict.fromkeys((*_invariants(), *violated)):
-        yield f"{name} exercised={outcome.tally.exercised[name]} violated={violated[name]}"
-    if violated:
+    yield from _counts(outcome.tally)
+    if outcome.tally.violations:
         yield from failure(outcome.seed, tuple(outcome.tally.violations), retries=retries)
 
 
+def _counts(tally: Tally) -> Iterable[str]:
+    violated = Counter(violation.invariant for violation in tally.violations)
+    for name in dict.fromkeys((*_invariants(), *violated)):
+        yield f"{name} exercised={tally.exercised[name]} violated={violated[name]}"
+
+
 def _invariants() -> tuple[str, ...]:
-    return tuple(name for name, about in INVARIANTS.items() if about.exercised)
+    return tuple(name for name, about in INVARIANTS.items() if not about.why)
 
 
 try:
@@ -179,6 +173,5 @@ class SeedProgress:
             self._bar.update()
 
     def close(self) -> None:
-        """Remove the bar."""
         if self._bar is not None:
             self._bar.close()

@@ -24,11 +24,10 @@ from dynamo.sim.faults import faults, hosts, scenarios, sleeps
 from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import STAYING_MIN
-from dynamo.sim.faults.scenarios import Scenarios
-from dynamo.sim.node_logs import Listener
-from dynamo.sim.oracle import Oracle
+from dynamo.sim.node_logs import watching_logs
+from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Operation, Plan, PlannedFault
+from dynamo.sim.world.plan import Operation, Plan, PlannedFault, Script, in_order
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import S3_PORT, World
 
@@ -80,10 +79,10 @@ class Outcome:
     settled_after: float
     """Time from the end of the last fault until the cluster had settled."""
 
-    digest: str
+    digest: str = ""
     """The SHA-256 of the trace, or "" without a trace."""
 
-    cpu: float = attrs.field(eq=False)
+    cpu: float = attrs.field(default=0.0, eq=False)
     """CPU seconds that the run took on this machine."""
 
 
@@ -145,109 +144,107 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
     stage = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_alone(seed))
-    scenes = scenarios.draw(
-        stage.dice("scenes"),
-        scenarios.situation(seed, bool(founders)),
-        names=names,
-        founders=founders,
-        clients=stage.clients,
-        seconds=seconds,
-        links=stage.links,
-    )
+    scenes = _scenes(stage)
     drawn = _faults(stage, scenes)
     operations = _operations(stage, scenes, drawn)
     if kinds := sleeps.choose_kinds(stage.dice("sleepers"), links=stage.links):
-        asleep = _sleeps(stage, kinds)
-        drawn += asleep.faults
-        first = max(operation.number for operation in operations) + 1
-        operations += tuple(sleeps.numbered(asleep.operations, first))
+        asleep = sleeps.draw(
+            stage.dice("sleeps"),
+            names=names[: founders or None],
+            clients=stage.clients,
+            seconds=seconds,
+            partitions=settings(seed)["cluster"]["partitions"],
+            kinds=kinds,
+            first=_next_number(operations),
+        )
+        drawn += tuple(asleep.faults)
+        operations += tuple(asleep.operations)
     if has_races(seed):
-        first = max(operation.number for operation in operations) + 1
         # The machines that are no founders are off for most of the run.
-        races = Races(stage.dice("races"), names + 3 * names[:founders], stage.clients, first)
+        entries = names + 3 * names[:founders]
+        races = Races(stage.dice("races"), entries, stage.clients, _next_number(operations))
         races.draw(drawn, seconds, links=stage.links)
         drawn += tuple(races.faults)
-        operations += tuple(operation for operation in races.operations if operation.at < seconds)
+        operations += tuple(races.operations)
     return Plan(
         seed=seed,
         size=size,
         clients=stage.clients,
         seconds=seconds,
-        operations=tuple(sorted(operations, key=lambda o: (o.at, o.number))),
+        operations=in_order(operations, seconds),
         faults=drawn,
         founders=founders,
     )
 
 
-def _sleeps(stage: _RunStage, kinds: Sequence[str]) -> Scenarios:
-    return sleeps.draw(
-        stage.dice("sleeps"),
-        names=stage.names[: stage.founders or None],
+def _next_number(operations: Sequence[Operation]) -> int:
+    return max(operation.number for operation in operations) + 1
+
+
+def _scenes(stage: _RunStage) -> Script | None:
+    what = scenarios.situation(stage.seed, bool(stage.founders))
+    if not what:
+        return None
+    return scenarios.draw(
+        stage.dice("scenes"),
+        what,
+        names=stage.names,
+        founders=stage.founders,
         clients=stage.clients,
         seconds=stage.seconds,
-        partitions=settings(stage.seed)["cluster"]["partitions"],
-        kinds=kinds,
+        links=stage.links,
     )
 
 
-def _faults(stage: _RunStage, scenes: Scenarios | None) -> tuple[PlannedFault, ...]:
+def _faults(stage: _RunStage, scenes: Script | None) -> tuple[PlannedFault, ...]:
     names, seconds = stage.names, stage.seconds
     if scenes is not None:
-        drawn = scenes.faults
+        drawn = tuple(scenes.faults)
     else:
         kinds = LINK_KINDS if stage.links else FAILURES
         drawn = faults.draw(stage.dice("faults"), names=names, seconds=seconds, kinds=kinds)
         if stage.founders:
-            drawn = _amid(stage.seed, drawn, names, stage.founders, seconds)
+            drawn = _amid(stage, drawn)
     drawn += faults.draw_around_flips(stage.dice("apart"), drawn, names=names)
     last = stage.dice("last")
     return drawn + faults.draw_last(last, names=names, seconds=seconds, links=stage.links)
 
 
 def _operations(
-    stage: _RunStage, scenes: Scenarios | None, drawn: tuple[PlannedFault, ...]
+    stage: _RunStage, scenes: Script | None, drawn: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
     """Return all requests of the clients in order of time.
 
     Besides the usual ones, some are drawn to match certain faults or the run's special situation.
     """
     names, clients, seconds = stage.names, stage.clients, stage.seconds
-    found = list(
-        workload.draw(
-            stage.dice("operations"),
-            names=names,
-            clients=clients,
-            seconds=seconds,
-            rate=(OPERATIONS_BESIDE_RACES if has_races(stage.seed) else OPERATIONS) / seconds,
-            members=STAYING_MIN if stage.founders else 0,
-        )
+    found = workload.draw(
+        stage.dice("operations"),
+        names=names,
+        clients=clients,
+        seconds=seconds,
+        rate=(OPERATIONS_BESIDE_RACES if has_races(stage.seed) else OPERATIONS) / seconds,
+        members=STAYING_MIN if stage.founders else 0,
     )
-
-    def first() -> int:
-        return max(operation.number for operation in found) + 1
-
-    dice = stage.dice("around")
-    found += workload.around(dice, drawn, names=names, clients=clients, first=first())
+    first = _next_number(found)
+    found += workload.around(stage.dice("around"), drawn, names=names, clients=clients, first=first)
     if scenes is not None:
-        begin = first()
-        found += [attrs.evolve(o, number=o.number + begin) for o in scenes.operations]
+        first = _next_number(found)
+        found += tuple(attrs.evolve(o, number=o.number + first) for o in scenes.operations)
     if stage.dice("reborn").random() < REBORN_SHARE:
-        dice = stage.dice("lives")
-        found += workload.lives(dice, names=names, clients=clients, seconds=seconds, first=first())
+        dice, first = stage.dice("lives"), _next_number(found)
+        found += workload.lives(dice, names=names, clients=clients, seconds=seconds, first=first)
     # What is drawn around a late fault must not fall into the checks at rest.
-    found = [operation for operation in found if operation.at < seconds]
-    return tuple(sorted(found, key=lambda o: (o.at, o.number)))
+    return in_order(found, seconds)
 
 
-def _amid(
-    seed: int, drawn: tuple[PlannedFault, ...], names: Sequence[str], founders: int, seconds: float
-) -> tuple[PlannedFault, ...]:
+def _amid(stage: _RunStage, drawn: tuple[PlannedFault, ...]) -> tuple[PlannedFault, ...]:
     """Return changes of the ring, together with all, half or none of the faults in `drawn`."""
-    rng = Random(f"{seed}:changes")
+    rng = stage.dice("changes")
     kept = tuple([fault for fault in drawn if rng.random() < 0.5])
     drawn = rng.choice((drawn, kept, kept, ()))
     changed = faults.draw_changes(
-        rng, names=names, founders=founders, seconds=seconds, links=hints_alone(seed)
+        rng, names=stage.names, founders=stage.founders, seconds=stage.seconds, links=stage.links
     )
     return tuple(sorted((*drawn, *changed), key=lambda fault: fault.at))
 
@@ -324,7 +321,7 @@ def run(
             room=plan.room,
         )
         tally = Tally()
-        with Listener(world, tally):
+        with watching_logs(world, tally):
             outcome = _Run(plan, world, tally).outcome()
             gc.collect()  # Unhandled errors are logged now.
         digest = world.trace.digest() if traced else ""
@@ -334,12 +331,10 @@ def run(
 
 
 def run_seed(seed: int) -> Outcome:
-    """Run a seed and return the outcome."""
     return run(plan(seed))
 
 
 def run_seed_with_retries(seed: int) -> Outcome:
-    """Run the plan of a seed that is full of retries, and return the outcome."""
     return run(plan_with_retries(seed))
 
 
@@ -348,19 +343,18 @@ class _Run:
         self._plan = plan
         self._world = world
         self._tally = tally
-        self._history = History()
-        self._oracle = Oracle(world, self._history, tally, hints_alone=hints_alone(plan.seed))
+        history = History()
+        self._clients = Clients(world, plan, history)
+        self._oracle = Oracle(
+            world, history, tally, self._clients, hints_alone=hints_alone(plan.seed)
+        )
         self._oracle.reads_mend = reads_mend(plan.seed)
-        self._notes = Observations(world, tally, self._history.watcher)
-        self._history.watcher = self._notes
-        self._clients = self._oracle.clients = Clients(world, plan, self._history)
+        self._notes = history.watcher = Observations(world, tally, history.watcher)
         self._faults = Faults(world, self._oracle)
         self._settled_after = 0.0
 
     def outcome(self) -> Outcome:
         world = self._world
-        for name in world.present():
-            self._oracle.watch(world.hosts[name])
         for name in world.present():
             world.start(name)
         if self._ready():
@@ -377,64 +371,41 @@ class _Run:
         return Outcome(
             seed=self._plan.seed,
             size=max(self._plan.size, sum(self._plan.processes.values())),
-            seconds=world.schedule.now - world.began,
+            seconds=world.elapsed(),
             operations=self._notes.counts,
             faults=self._faults.injected,
             tally=self._tally,
-            excused=self._oracle.excused,
+            excused=self._oracle.live.excused,
             settled_after=self._settled_after,
-            digest="",
-            cpu=0.0,
         )
 
-    def _wait(self, for_what: Callable[[], str], seconds: float) -> str:
-        """Run until `for_what()` returns "" instead of a reason to wait. Return the last reason if
-        it takes too long."""
-        schedule = self._world.schedule
-        end = schedule.now + seconds
-        while why := for_what():
-            if schedule.now >= end:
-                return why
-            self._world.run_for(LOOK_S)
+    def _why_not_ready(self) -> str:
+        present = self._world.present()
+        for name in present:
+            node = self._world.node(name)
+            why = why_not_ready(node.view, node.defaults)
+            alive = sum(m.liveness == "alive" for m in node.view.members())
+            if why or alive < len(present):
+                return f"{name}: {why or f'sees {alive} members'}"
         return ""
 
     def _ready(self) -> bool:
-        world = self._world
-
-        def why_not() -> str:
-            for name in world.present():
-                node = world.node(name)
-                why = why_not_ready(node.view, node.defaults)
-                alive = sum(m.liveness == "alive" for m in node.view.members())
-                if why or alive < len(world.present()):
-                    return f"{name}: {why or f'sees {alive} members'}"
-            return ""
-
-        why = self._wait(why_not, READY_S)
-        if why:
-            self._broken("I15", f"The new cluster was not ready after {READY_S:g} s. {why}")
-        else:
-            world.trace.add("sim", "the cluster is ready")
-        return not why
+        if self._world.run_until(lambda: not self._why_not_ready(), LOOK_S, READY_S):
+            self._world.trace.add("sim", "the cluster is ready")
+            return True
+        told = f"The new cluster was not ready after {READY_S:g} s. {self._why_not_ready()}"
+        self._tally.broken("I15", self._world.elapsed(), told)
+        return False
 
     def _settle(self) -> None:
-        def why_not() -> str:
-            if not self._clients.idle():
-                return "A client is still waiting for an answer."
-            if not self._faults.calm:
-                return f"Only these nodes run: {', '.join(world.running())}."
-            return ""
-
-        world = self._world
-        began = world.schedule.now
-        why = self._wait(why_not, SETTLE_S)
-        if why:
-            self._broken("I6", f"Not settled {SETTLE_S:g} s after the last fault. {why}")
-        else:
+        world, began = self._world, self._world.schedule.now
+        if world.run_until(lambda: self._clients.idle() and self._faults.calm, LOOK_S, SETTLE_S):
             self._oracle.settle(self._faults.release, self._faults.rot)
+        else:
+            why = "A client is still waiting for an answer."
+            if self._clients.idle():
+                why = f"Only these nodes run: {', '.join(world.running())}."
+            told = f"Not settled {SETTLE_S:g} s after the last fault. {why}"
+            self._tally.broken("I6", world.elapsed(), told)
         self._settled_after = world.schedule.now - began
         self._notes.tell_violations()
-
-    def _broken(self, invariant: str, text: str) -> None:
-        world = self._world
-        self._tally.broken(invariant, world.schedule.now - world.began, text)

@@ -41,7 +41,7 @@ child imports it."""
 class _Child:
     process: Any
     pipe: Connection
-    seed: int | None = None
+    seed: int = 0
     since: float = float("inf")
     """Time when the child began with its seed, in real time."""
 
@@ -74,9 +74,12 @@ def over_seeds(
                 if not child.process.is_alive() or child.pipe.closed:
                     children.remove(child)
                     children += _hire(work, begin, left)
-                elif not _next(child, left):
+                elif (seed := next(left, None)) is not None:
+                    _give(child, seed)
+                else:
                     children.remove(child)
-                    _dismiss(child)
+                    child.pipe.close()
+                    child.process.join()
     finally:
         for child in children:
             child.process.kill()
@@ -120,21 +123,8 @@ def _give(child: _Child, seed: int) -> None:
     child.pipe.send(seed)
 
 
-def _next(child: _Child, left: Iterator[int]) -> bool:
-    seed = next(left, None)
-    if seed is not None:
-        _give(child, seed)
-    return seed is not None
-
-
-def _dismiss(child: _Child) -> None:
-    child.pipe.close()
-    child.process.join()
-
-
 def _heard(child: _Child, limit: float) -> Any:
     """Return the child's result or a `Crash`, or None if the child is still busy."""
-    assert child.seed is not None
     try:
         if child.pipe.poll():
             result = child.pipe.recv()

@@ -27,7 +27,7 @@ from dynamo.sim import node_logs
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT, World
+from dynamo.sim.world.world import World
 
 BUCKET = "b"
 """The bucket that all calls use."""
@@ -94,7 +94,7 @@ class Cluster:
     @property
     def time(self) -> float:
         """Virtual seconds since the cluster was created."""
-        return self.world.schedule.now - self.world.began
+        return self.world.elapsed()
 
     # Requests of a client.
 
@@ -109,7 +109,7 @@ class Cluster:
         query string, such as `w=1` or `quorum="strict"`. Raises `RequestFailed`.
         """
         content = body.encode() if isinstance(body, str) else body
-        self._write(b"PUT", key, at, context, options, content)
+        self._ask(at, self._on(b"PUT", key, options, context, content))
 
     def delete(self, key: str, *, at: str = "", context: str = "", **options: Any) -> None:
         """Delete the versions that `context` covers.
@@ -117,7 +117,7 @@ class Cluster:
         Without a context, delete all versions that the storing node knows. The other arguments are
         those of `put`.
         """
-        self._write(b"DELETE", key, at, context, options)
+        self._ask(at, self._on(b"DELETE", key, options, context))
 
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
         """Return all siblings of a key, and their context. The arguments are those of `put`."""
@@ -128,14 +128,12 @@ class Cluster:
             for version in msgspec.json.decode(answer.body)["versions"]:
                 request = self._on(b"GET", key, {**options, "version": version["id"]})
                 siblings.append(self._ask(at, request, (200,)).body)
-        return Found(
-            siblings, answer.header(b"x-dynamo-context"), answer.header(b"x-dynamo-replicas")
-        )
+        return Found(siblings, answer.context, answer.header(b"x-dynamo-replicas"))
 
     def ask(self, path: str, *, at: str = "", method: str = "GET") -> Any:
         """Return the JSON that a node answers at a path, for example `/v1/cluster`."""
         request = request_bytes(method.encode(), path.encode(), [])
-        return msgspec.json.decode(self._ask(at, request, range(200, 300)).body)
+        return msgspec.json.decode(self._ask(at, request).body)
 
     # Faults and time.
 
@@ -203,8 +201,7 @@ class Cluster:
         some, every = [ip[n] for name in names for n in self._members(name)], list(ip.values())
         # If these are all nodes, take the links among them.
         others = [address for address in every if address not in some] or every
-        network = self.world.network
-        return [*network.paths(some, others), *network.paths(others, some)]
+        return self.world.network.paths_both_ways(some, others)
 
     def _make_bucket(self) -> None:
         # The nodes refuse requests until they have found each other.
@@ -218,38 +215,24 @@ class Cluster:
                     raise
                 self.run(0.5)
 
-    def _on(self, method: bytes, key: str, options: dict[str, Any], **more: Any) -> bytes:
+    def _on(
+        self, method: bytes, key: str, options: dict[str, Any], context: str = "", body: bytes = b""
+    ) -> bytes:
         told = {name: str(value) for name, value in options.items()}
-        return requests.on_object(
-            method, BUCKET, key, told, more.get("headers", []), more.get("body", b"")
-        )
-
-    def _write(
-        self,
-        method: bytes,
-        key: str,
-        at: str,
-        context: str,
-        options: dict[str, Any],
-        body: bytes = b"",
-    ) -> None:
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
-        request = self._on(method, key, options, headers=headers, body=body)
-        self._ask(at, request, range(200, 300))
+        return requests.on_object(method, BUCKET, key, told, headers, body)
 
-    def _ask(self, at: str, request: bytes, wanted: Iterable[int]) -> Response:
+    def _ask(self, at: str, request: bytes, wanted: Iterable[int] = range(200, 300)) -> Response:
         name = at or next(iter(self.world.running()), self.world.names[0])
         if name not in self.world.hosts:
             raise RequestFailed(f"There is no node {name}, only {', '.join(self.world.names)}")
-        place = (self.world.hosts[name].machine.ip, API_PORT)
-        got: list[Response] = []
-        self._client.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
-        self.world.schedule.run_while(lambda: not got, self.world.schedule.now + 2 * PATIENCE_S)
-        if got[0].failed:
-            raise RequestFailed(f"{name} did not answer: {got[0].failed}")
-        if got[0].status not in wanted:
-            raise RequestFailed(f"{name} answered {got[0].status}: {got[0].body.decode()}")
-        return got[0]
+        asked = self._client.ask(self.world.address(name), request, seconds=PATIENCE_S)
+        answer = self.world.schedule.wait(asked)
+        if answer.failed:
+            raise RequestFailed(f"{name} did not answer: {answer.failed}")
+        if answer.status not in wanted:
+            raise RequestFailed(f"{name} answered {answer.status}: {answer.body.decode()}")
+        return answer
 
 
 if __name__ == "__main__":

@@ -11,7 +11,8 @@ the network, so a failure may vanish by chance.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 import attrs
 import msgspec
@@ -55,10 +56,11 @@ class Shrinker:
     def shrink(self, plan: Plan) -> Plan:
         """Return the smallest failing plan that was found. `plan` itself must fail."""
         self.best = plan
+        steps = (partial(self._fewer, "faults"), partial(self._fewer, "operations"), self._shorter)
         try:
             while True:
                 before = self.best
-                for less in (self._fewer_faults, self._fewer_operations, self._shorter):
+                for less in steps:
                     for smaller in less(self.best):
                         self.best = smaller
                         self._told(smaller)
@@ -74,19 +76,12 @@ class Shrinker:
         self.runs += 1
         return self._fails(plan)
 
-    def _fewer_faults(self, plan: Plan) -> Iterator[Plan]:
-        def with_these(faults: Sequence[PlannedFault]) -> Plan:
-            return attrs.evolve(plan, faults=tuple(faults))
+    def _fewer(self, field: str, plan: Plan) -> Iterator[Plan]:
+        def with_these(some: Sequence[Any]) -> Plan:
+            changes: dict[str, Any] = {field: tuple(some)}
+            return attrs.evolve(plan, **changes)
 
-        for faults in subsets(plan.faults, lambda faults: self._try(with_these(faults))):
-            yield with_these(faults)
-
-    def _fewer_operations(self, plan: Plan) -> Iterator[Plan]:
-        def with_these(operations: Sequence[Operation]) -> Plan:
-            return attrs.evolve(plan, operations=tuple(operations))
-
-        for some in subsets(plan.operations, lambda some: self._try(with_these(some))):
-            yield with_these(some)
+        return map(with_these, subsets(getattr(plan, field), lambda s: self._try(with_these(s))))
 
     def _shorter(self, plan: Plan) -> Iterator[Plan]:
         for number in range(len(plan.faults)):
@@ -138,7 +133,7 @@ def from_json(data: bytes) -> Plan:
 
 def in_words(plan: Plan) -> list[str]:
     """Return a readable list of everything in a plan, in order of time."""
-    lines = [(fault.at, f"{_fault(fault)}") for fault in plan.faults]
+    lines = [(fault.at, _fault(fault)) for fault in plan.faults]
     lines += [(operation.at, _operation(operation)) for operation in plan.operations]
     head = f"seed {plan.seed}: {plan.size} nodes, {plan.clients} clients, {plan.seconds:g} s"
     return [head, *(f"{at:8.3f} {text}" for at, text in sorted(lines, key=lambda line: line[0]))]

@@ -13,8 +13,8 @@ import pytest_twisted
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.disk import build_records
+from tests.support.memory_chunks import MemoryChunks
 from tests.support.processes import Cluster, until
 
 pytestmark = pytest.mark.live

@@ -19,8 +19,8 @@ import pytest
 from dynamo.sim import __main__ as command
 from dynamo.sim import run as running
 from dynamo.sim import seed_workers
-from dynamo.sim.faults.faults import KINDS, NOT_YET
-from dynamo.sim.oracle import INVARIANTS
+from dynamo.sim.faults.faults import KINDS
+from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.report import Report
 from dynamo.sim.run import Outcome
 from dynamo.sim.seed_workers import Crash, over_seeds
@@ -92,10 +92,10 @@ def test_seeds_can_run_in_two_processes_with_one_summary() -> None:
     lines = done.stdout.splitlines()
     assert done.stderr == ""
     for name, about in INVARIANTS.items():
-        start = f"{name} exercised=" if about.exercised else f"{name} not yet: "
+        start = f"{name} exercised=" if not about.why else f"{name} not yet: "
         assert sum(line.startswith(start) for line in lines) == 1
     for kind in KINDS:
-        start = f"fault {kind} not yet: " if kind in NOT_YET else f"fault {kind} injected="
+        start = f"fault {kind} injected="
         assert sum(line.startswith(start) for line in lines) == 1
     assert any(line.startswith("2 seeds, ") for line in lines)
 
@@ -131,7 +131,7 @@ def test_wrong_arguments_are_explained_in_one_line(
 def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> Outcome:
     tally = Tally()
     for name, about in INVARIANTS.items():
-        if about.exercised:
+        if not about.why:
             tally.held(name, 2)
     if broken:
         tally.broken("I1", 12.5, "w7 of plain/k is nowhere")
@@ -149,7 +149,7 @@ def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> O
     )
 
 
-ALL_FAULTS = [kind for kind in KINDS if kind not in NOT_YET]
+ALL_FAULTS = list(KINDS)
 
 
 def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> None:

@@ -79,11 +79,11 @@ def test_a_commit_is_visible_once_it_is_durable_and_answered_afterwards(
     disk = drive.open()
     done = commit(disk, put(b"a"))
     until(clock, lambda: disk.engine.owed is not None)
-    assert (keys(disk), drive.durable().get("records", b"a")) == ([], None)
+    assert (keys(disk), drive.view().get("records", b"a")) == ([], None)
 
     until(clock, lambda: disk.engine.owed is None)
 
-    assert (keys(disk), drive.durable().get("records", b"a")) == ([b"a"], b"v")
+    assert (keys(disk), drive.view().get("records", b"a")) == ([b"a"], b"v")
     assert not done.called
     assert wait(clock, done) == [None]
     assert 0.0002 <= clock.seconds() <= 0.0222
@@ -184,7 +184,7 @@ def test_a_kill_loses_nothing_that_was_written(clock: Clock, drive: SimulatedDri
     """
     disk = drive.open()
     done = disk.chunks.write(digest_of(b"named"), b"named")
-    until(clock, lambda: digest_of(b"named") in drive.written().chunks)
+    until(clock, lambda: digest_of(b"named") in drive.chunks_written)
     other = disk.chunks.write(digest_of(b"torn"), b"torn")
     until(clock, lambda: bool(drive._shelves.temps))
     assert digest_of(b"named") not in drive.chunks_durable or done.called
@@ -209,7 +209,7 @@ def crashed_after_rename(seed: int) -> bool:
     drive = drive_on(clock, seed)
     disk, digest = drive.open(), digest_of(b"data")
     done = disk.chunks.write(digest, b"data")
-    until(clock, lambda: digest in drive.written().chunks)
+    until(clock, lambda: digest in drive.chunks_written)
     assert drive.chunks_durable == {}
     drive.crash()
     clock.advance(LONG_S)
@@ -237,7 +237,7 @@ def crashed_amid_a_write(seed: int) -> int:
     left = len(drive._shelves.temps)
     assert drive.counts["torn"] == left
     drive.open()
-    assert drive.written().chunks == {}
+    assert drive.chunks_written == {}
     assert not drive._shelves.temps
     return left
 
@@ -270,7 +270,7 @@ def deleted_and_crashed(seed: int, seconds: float) -> bool:
     digest = store(clock, disk, b"data")
     clock.advance(LONG_S)
     disk.chunks.delete(digest)
-    assert (drive.written().chunks, drive.durable().chunks) == ({}, {digest: b"data"})
+    assert (drive.chunks_written, drive.chunks_durable) == ({}, {digest: b"data"})
     clock.advance(seconds)
     if seed % 2:
         store(clock, disk, b"another")
@@ -285,7 +285,7 @@ def test_a_start_makes_the_chunks_of_a_killed_process_durable(
     """A record may name such a chunk without anybody writing it again."""
     disk, digest = drive.open(), digest_of(b"data")
     disk.chunks.write(digest, b"data")
-    until(clock, lambda: digest in drive.written().chunks)
+    until(clock, lambda: digest in drive.chunks_written)
     drive.kill()
     assert drive.chunks_durable == {}
     assert drive.open().chunks.has(digest)
@@ -313,7 +313,7 @@ def test_calls_of_a_killed_node_do_nothing_and_get_no_answer(
             use()
     clock.advance(LONG_S)
     assert not any(answer.called for answer in waiting)
-    assert drive.written().chunks == {digest: b"data"}
+    assert drive.chunks_written == {digest: b"data"}
 
 
 Asking = Callable[[SimulatedDrive, SimDisk], Deferred[Any]]

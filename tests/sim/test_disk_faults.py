@@ -64,7 +64,7 @@ def test_a_full_disk_still_accepts_deletes(clock: Clock, drive: SimulatedDrive) 
     assert isinstance(failure(clock, disk.chunks.write(new, b"new")), StorageFull)
     wait(clock, disk.chunks.write(digest, b"data"))
     disk.chunks.delete(digest)
-    assert (keys(disk), drive.written().chunks) == ([], {})
+    assert (keys(disk), drive.chunks_written) == ([], {})
     drive.full = False
     assert wait(clock, commit(disk, put(b"b"))) == [None]
     store(clock, disk, b"new")
@@ -179,7 +179,7 @@ def test_a_disk_can_be_wiped_and_rolled_back_to_a_snapshot(
     for _ in range(2):
         drive.wipe()
         disk = drive.open()
-        assert (keys(disk), drive.written().chunks, drive.chunks_durable) == ([], {}, {})
+        assert (keys(disk), drive.chunks_written, drive.chunks_durable) == ([], {}, {})
         drive.kill()
         drive.roll_back(snapshot)
         disk = drive.open()
@@ -192,7 +192,7 @@ def test_a_disk_can_be_wiped_and_rolled_back_to_a_snapshot(
 def test_on_commit_is_called_with_every_change(clock: Clock, drive: SimulatedDrive) -> None:
     """It gets the old and the new value, and nothing about writes that changed nothing."""
     told: list[Changes] = []
-    drive.on_commit = told.append
+    drive.watch(told.append)
     disk = drive.open()
 
     def fail(txn: Any) -> None:
@@ -226,7 +226,7 @@ class Story:
         self.drive = drive_on(self.clock, seed)
         self.disk = self.drive.open()
         self.told: list[Changes] = []
-        self.drive.on_commit = self.told.append
+        self.drive.watch(self.told.append)
         self.next = 0
         self.acked: list[int] = []
         self.chunks_acked: set[bytes] = set()
@@ -280,8 +280,8 @@ class Story:
         last = self.disk.engine.view().get("meta", b"last")
         assert last == (b"%06d" % (len(there) - 1) if there else None)
         assert self.drive.chunks_durable.keys() >= self.chunks_acked
-        for picture in (self.drive.written(), self.drive.durable()):
-            for digest, data in picture.chunks.items():
+        for chunks in (self.drive.chunks_written, self.drive.chunks_durable):
+            for digest, data in chunks.items():
                 assert digest_of(data) == digest
         told = [key for one in self.told for key in one.get("records", {})]
         assert told == keys(self.disk)

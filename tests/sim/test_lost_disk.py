@@ -115,7 +115,7 @@ def until_whole(world: World, seconds: float = 300) -> None:
 
 
 def records(world: World, name: str) -> dict[bytes, Record]:
-    table = world.hosts[name].drive.written().scan("records", b"")
+    table = world.hosts[name].drive.view().scan("records", b"")
     return {row: RECORD_ROWS["records"].decode(row, data) for row, data in table}
 
 
@@ -133,9 +133,9 @@ def check_whole(world: World, expected: Bodies) -> None:
             assert not expected[key], "only the tombstone of what was deleted may have gone"
             continue
         for name in owners:
-            picture = world.hosts[name].drive.written()
+            picture = world.hosts[name].drive.view()
             for digest in copies[0].chunk_digests():
-                assert digest in picture.chunks, (key, name)
+                assert digest in world.hosts[name].drive.chunks_durable, (key, name)
                 assert references(picture, digest) > 0
 
 

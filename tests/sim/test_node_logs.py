@@ -8,7 +8,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from dynamo.sim.node_logs import Listener
+from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.message_text import stream_text
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.tally import Tally
@@ -24,7 +24,7 @@ class Heard:
         self.lines: list[str] = []
         self.tally = Tally()
         world = World(1, 2, traced=True, write=self.lines.append)
-        with Listener(world, self.tally):
+        with watching_logs(world, self.tally):
             Reactor(world.hosts["n1"].machine).callLater(1.0, act)
             world.run_for(2.0)
             gc.collect()

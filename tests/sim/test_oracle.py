@@ -16,7 +16,8 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.rest.forms.files import FileForms
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import draw
-from dynamo.sim.oracle import INVARIANTS, Oracle
+from dynamo.sim.oracle.invariants import INVARIANTS
+from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.oracle.pending_hints import PendingHintChecks
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
@@ -41,19 +42,17 @@ class Run:
     def __init__(self, seed: int, fault: Callable[[World, Oracle], None] | None = None) -> None:
         self.world = world = World(seed, 5, settings=QUIET, traced=True)
         self.tally, history = Tally(), History()
-        self.oracle = Oracle(world, history, self.tally)
-        for host in world.hosts.values():
-            self.oracle.watch(host)
-        for name in world.names:
-            world.start(name)
-        pause_sweeps(world)
-        world.run_for(8)
         rng = Random(f"{seed}:plan")
         operations = draw(rng, names=world.names, clients=4, seconds=6, rate=25)
         plan = Plan(
             seed=seed, size=5, clients=4, seconds=6, operations=operations, faults=()
         )  # fmt: skip
-        self.clients = self.oracle.clients = Clients(world, plan, history)
+        self.clients = Clients(world, plan, history)
+        self.oracle = Oracle(world, history, self.tally, self.clients)
+        for name in world.names:
+            world.start(name)
+        pause_sweeps(world)
+        world.run_for(8)
         self.clients.prepare()
         if fault is None:
             world.calm_since = world.schedule.now - 100
@@ -67,7 +66,7 @@ class Run:
 
     def rot(self) -> None:
         """Flip a bit in a record that other nodes have too. From now on, all disks are scrubbed."""
-        others = [host.drive.durable() for host in self.world.hosts.values() if host.name != "n2"]
+        others = [host.drive.view() for host in self.world.hosts.values() if host.name != "n2"]
 
         def elsewhere(table: str, row: bytes, value: bytes) -> bool:
             return any(view.get(table, row) == value for view in others)

@@ -27,7 +27,7 @@ class Chunked(Drives):
         self.clock = Clock()
         self.drives = {name: drive_on(self.clock) for name in ("n1", "n2")}
         self.disks = {name: drive.open() for name, drive in self.drives.items()}
-        self.registry.stored.drive = self.drives.get
+        self.registry.drives = self.drives
 
     def store(self, at: str, data: bytes = DATA) -> None:
         wait(self.clock, self.disks[at].chunks.write(digest_of(data), data))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+from twisted.internet.task import Clock
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version, make_draft
@@ -18,9 +20,11 @@ from dynamo.kernel.storage.row_codec import (
     CorruptedRow,
     Hint,
 )
-from dynamo.sim.oracle.disk_registry import Changes, DiskRegistry
+from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.world.history import History, Write, body_of, etag_of
+from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.tally import Tally
+from tests.support.sim_disk import drive_on
 
 MADE = Bucket("b").create(1, 1, BucketProperties())
 
@@ -30,7 +34,9 @@ class Drives:
 
     def __init__(self, made: Bucket = MADE) -> None:
         self.history, self.tally = History(), Tally()
-        self.registry = DiskRegistry(self.history, self.tally, lambda: 1.0)
+        self.registry = DiskRegistry(
+            self.history, self.tally, lambda: 1.0, defaultdict(lambda: drive_on(Clock()))
+        )
         self._hooks: dict[str, Callable[[Changes], None]] = {}
         self.watch("n1")
         self.watch("n2")

@@ -13,7 +13,7 @@ from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.sim.oracle.merkle import AGAIN_S, TreeChecks
-from dynamo.sim.world.memory_tables import MemoryView, Table
+from dynamo.sim.world.memory_tables import DriveReader, StoreView, Table
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 
@@ -30,7 +30,7 @@ class Compared(Changing):
             self.trees[name]._begun, self.trees[name]._cursor = True, None
             host.node.merkle_index = self.trees[name]
             host.machine = SimpleNamespace(paused=False, burden=0.0)
-            host.drive = SimpleNamespace(stalled=False, slow=1.0, written=partial(self.disk, name))
+            host.drive = SimpleNamespace(stalled=False, slow=1.0, view=partial(self.disk, name))
             host.starts = 1
         self.checks = TreeChecks(self.rings)
 
@@ -40,11 +40,11 @@ class Compared(Changing):
         number = fingerprint(where, record)
         self.trees[at].apply([(where, IndexEntry(MADE.bucket_id, b"k", number), number)])
 
-    def disk(self, name: str) -> MemoryView:
+    def disk(self, name: str) -> StoreView:
         """Return a view of a node's disk that shows only corrupt rows."""
         row = row_keys.row(MADE.bucket_id, b"k")
         data = b"not what was stored" if name in self.rotten else None
-        return MemoryView({"records": Table({row: data} if data else {})})
+        return StoreView({"records": Table({row: data} if data else {})}, DriveReader())
 
     def look(self) -> list[str]:
         """Return the violations after one more check."""

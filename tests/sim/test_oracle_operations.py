@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,10 +21,14 @@ class Run(Drives):
 
     def __init__(self) -> None:
         super().__init__()
-        self.calm: float | None = CALM
-        self.live = OperationChecks(
-            self.history, self.registry, self.tally, lambda: 1.0, lambda: self.calm, 5
+        self.nodes: Any = SimpleNamespace(
+            world=SimpleNamespace(calm_since=CALM),
+            is_well=lambda entry: False,
+            is_whole=lambda: False,
+            is_outdated=lambda name, change: True,
+            serves=lambda name, since: True,
         )
+        self.live = OperationChecks(self.history, self.registry, self.tally, self.nodes, 5)
 
     def did(self, name: str, begun: float, ended: float, **more: Any) -> Write:
         seen = more.pop("seen", ())
@@ -188,7 +193,7 @@ def test_a_failed_request_is_a_violation_if_there_was_no_fault_for_a_while() -> 
     run.live.ended(ended(later, 0, "lost"))
     run.live.ended(ended(later, 500))
     assert run.broken() == ["I15"] * 3
-    run.calm = None
+    run.nodes.world.calm_since = None
     run.live.ended(ended(later, 503))
     assert run.broken() == ["I15"] * 3
 
@@ -201,7 +206,7 @@ def test_files_of_a_deleted_bucket_must_not_return_in_a_new_one_of_its_name() ->
     """
     for alone, begun, told in ((True, 40, ["I3"]), (True, 20.5, []), (False, 40, [])):
         run = Run()
-        run.live.whole, run.live.whole_since = lambda: True, 0.0
+        run.nodes.is_whole, run.nodes.whole_since = lambda: True, 0.0
         gone = STATE.encode(b"b", MADE.delete(2))
         for name in ("n1", "n2"):
             run.commit(name, "buckets", b"b", None, gone)

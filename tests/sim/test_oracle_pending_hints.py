@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from dynamo.kernel.model.record import Record
@@ -51,7 +49,7 @@ def test_a_version_that_every_owner_has_is_in_every_read(
     """Invariant I9 with R=1. It holds while all nodes see each other."""
     run = Run()
     on_disks(run, *disks)
-    run.live.well, run.live.well_since = lambda entry: well, 100.0
+    run.nodes.is_well, run.nodes.well_since = lambda entry: well, 100.0
     run.read("w1", LATER, LATER + 1, r=1)
     assert run.broken() == []
     run.read("", LATER, LATER + 1, r=1)
@@ -61,8 +59,7 @@ def test_a_version_that_every_owner_has_is_in_every_read(
 def returned(run: Run, now: float = LATER) -> PendingHintChecks:
     checks, there = at_rest(run)
     there.now = now
-    listing: Any = None
-    return PendingHintChecks(checks, listing)
+    return PendingHintChecks(checks)
 
 
 def shown(ids: str, r: int, *, newest: bool = False) -> Shown:

@@ -185,7 +185,7 @@ class StubNode:
         self.ends: list[int] = []
         self.now = 0.0
 
-    def durable(self) -> StubNode:
+    def view(self) -> StubNode:
         return self
 
     def get(self, table: str, key: bytes) -> bytes | None:
@@ -304,12 +304,12 @@ class Reported(ListingChecks):
         checks, there = at_rest(run)
         super().__init__(checks)
         self.counts, self.waited = list(counts), 0.0
-        there.running, there.run_for = lambda: ["n1"], self._wait
+        there.running, there.run_for, there.answer = lambda: ["n1"], self._wait, self._answer
 
     def _wait(self, seconds: float) -> None:
         self.waited += seconds
 
-    def _ask(self, node: str, request: bytes) -> Response:
+    def _answer(self, node: str, request: bytes) -> Response:
         told = {"name": "strict", "objects": self.counts.pop(0), "exact": True}
         return Response(200, {}, msgspec.json.encode({"buckets": [told]}))
 

@@ -11,13 +11,14 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.model.record import Record
 from dynamo.sim.clients.http_client import Response
-from dynamo.sim.oracle import Oracle
+from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.oracle.read_repair import TASKS, RepairChecks
 from dynamo.sim.world.world import World
 from tests.sim.test_oracle import Run as WholeRun
 from tests.sim.test_oracle_disk_registry import put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import Rest, StubNode, unchanged
+from tests.support.disk import now
 
 
 class Asking(StubNode):
@@ -41,9 +42,8 @@ class Asking(StubNode):
     def present(self) -> list[str]:
         return ["n1", "n2"]
 
-    def run_while(self, wanted: Callable[[], bool], end: float) -> bool:
-        assert not wanted()
-        return True
+    def wait(self, done: Deferred[Any]) -> Any:
+        return now(done)
 
     def run_for(self, seconds: float) -> None:
         while self.later:

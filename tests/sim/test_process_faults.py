@@ -12,7 +12,7 @@ from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.faults.faults import FAILURES, NOT_YET, STAGED, draw
+from dynamo.sim.faults.faults import FAILURES, STAGED, draw
 from dynamo.sim.world.plan import LASTING_S, PlannedFault
 from tests.support.sim_probe import Bench
 
@@ -226,7 +226,7 @@ def test_a_bit_flips_only_in_a_chunk_that_another_disk_has_too() -> None:
     bench.world.run_for(1.0)
     bench.inject("chunk_flip", "n2", seconds=0.0)
     assert bench.faults.injected == {"chunk_flip": 1}
-    kept = bench.world.hosts["n2"].drive.written().chunks[digest]
+    kept = bench.world.hosts["n2"].drive.chunks_written[digest]
     assert sum((a ^ b).bit_count() for a, b in zip(kept, data, strict=True)) == 1
     assert bench.oracle.told == ["n2"]
 
@@ -242,7 +242,7 @@ def test_a_bit_flips_only_in_a_record_that_another_owner_has_too() -> None:
         bench.world.run_for(1.0)
     bench.inject("record_flip", "n2", seconds=0.0)
     assert bench.faults.injected == {"record_flip": 1}
-    assert drive.written().get("records", b"row") != sealed
+    assert drive.view().get("records", b"row") != sealed
     assert (bench.oracle.told, bench.oracle.knowing) == (["n2"], [True])
 
 
@@ -268,7 +268,7 @@ def test_at_rest_a_record_and_a_chunk_are_corrupted_on_one_disk() -> None:
     assert (len(bench.oracle.told), bench.oracle.knowing) == (2, [True, True])
     for drive in drives:
         whole = drive is not bench.world.hosts[name].drive
-        assert (drive.written().get("records", b"row") == sealed) is whole
+        assert (drive.view().get("records", b"row") == sealed) is whole
         assert (drive.chunks_durable[digest_of(data)] == data) is whole
     assert not bench.faults.injected
 
@@ -278,7 +278,7 @@ def test_a_wiped_disk_is_empty() -> None:
     assert stored(bench, "n2").called
     bench.inject("wipe", "n2", seconds=3.0)
     drive = bench.world.hosts["n2"].drive
-    assert list(drive.durable().scan("meta", b"")) == []
+    assert list(drive.view().scan("meta", b"")) == []
     assert (bench.oracle.told, bench.oracle.knowing) == (["n2"], [False])
     bench.world.run_for(4.0)
     assert "n2" in runs(bench)
@@ -301,11 +301,11 @@ def test_a_disk_is_rolled_back_to_an_earlier_state() -> None:
     drive = bench.world.hosts["n2"].drive
     bench.inject("roll_back", "n2", seconds=20.0)
     assert "n2" in runs(bench)
-    then = list(drive.durable().scan("meta", b""))
+    then = list(drive.view().scan("meta", b""))
     bench.world.run_for(5.0)
     assert stored(bench, "n2").called
     bench.world.run_for(5.0)
-    assert list(drive.durable().scan("meta", b"")) != then
+    assert list(drive.view().scan("meta", b"")) != then
     assert bench.oracle.told == []
     bench.world.run_for(7.0)
     assert bench.oracle.told == ["n2"]
@@ -406,7 +406,7 @@ def targets(kind: str, rng: Random) -> tuple[str, ...]:
 def test_a_seed_always_draws_the_same_faults_and_every_kind_occurs() -> None:
     assert draw(Random(5), names=NAMES, seconds=90.0) == draw(Random(5), names=NAMES, seconds=90.0)
     drawn = {f.kind for s in range(60) for f in draw(Random(s), names=NAMES, seconds=90.0)}
-    assert drawn == set(FAILURES) - set(NOT_YET) - STAGED
+    assert drawn == set(FAILURES) - STAGED
 
 
 @pytest.mark.parametrize("size", [3, 4, 5, 7])

@@ -10,7 +10,7 @@ import pytest
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.oracle import INVARIANTS
+from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.world import API_PORT, S3_PORT
 
@@ -69,7 +69,7 @@ class Stage(Cluster):
         commits = self.rows_of_n1 = []
         first = self.send("n1", b"A", try_of(b"A", 1), **more)
         drive = self.world.hosts["n1"].drive
-        drive.on_commit = lambda changes: commits.extend(changes.get("records", ()))
+        drive.watch(lambda changes: commits.extend(changes.get("records", ())))
         self.world.schedule.run_while(lambda: not commits, self.world.schedule.now + 5)
         return first
 

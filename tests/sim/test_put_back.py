@@ -16,7 +16,7 @@ def dots(world: World) -> dict[tuple[bytes, str, int], set[bytes]]:
     found: dict[tuple[bytes, str, int], set[bytes]] = {}
     for host in world.hosts.values():
         for table in ("records", "held"):
-            for row, data in host.drive.durable().scan(table, b""):
+            for row, data in host.drive.view().scan(table, b""):
                 for version in RECORD_ROWS[table].decode(row, data).versions:
                     dot = (row, version.actor, version.counter)
                     found.setdefault(dot, set()).add(version.body)

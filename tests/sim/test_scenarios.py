@@ -11,16 +11,17 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import scenarios
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.faults.scenarios import PARTITIONS, SITUATIONS, STAGED_SHARES, Scenarios, situation
+from dynamo.sim.faults.scenarios import PARTITIONS, SITUATIONS, STAGED_SHARES, situation
 from dynamo.sim.run import changes, hints_alone, plan
+from dynamo.sim.world.plan import Script
 from dynamo.sim.world.world import World
 
 NAMES = [f"n{number}" for number in range(1, 8)]
 
 
-def drawn(what: str, seed: int, *, links: bool = False) -> Scenarios:
+def drawn(what: str, seed: int, *, links: bool = False) -> Script:
     founders = 0 if what == "returning" else 5
-    scenes = scenarios.draw(
+    return scenarios.draw(
         Random(seed),
         what,
         names=NAMES if founders else NAMES[:5],
@@ -29,8 +30,6 @@ def drawn(what: str, seed: int, *, links: bool = False) -> Scenarios:
         seconds=100.0,
         links=links,
     )
-    assert scenes is not None
-    return scenes
 
 
 def test_each_scenario_occurs_in_its_share_of_the_seeds() -> None:
@@ -49,7 +48,8 @@ def test_each_scenario_occurs_in_its_share_of_the_seeds() -> None:
 def test_a_scenario_consists_of_known_faults_within_the_run(what: str) -> None:
     for seed in range(20):
         scenes = drawn(what, seed)
-        assert scenes == drawn(what, seed)
+        again = drawn(what, seed)
+        assert (scenes.faults, scenes.operations) == (again.faults, again.operations)
         assert scenes.faults
         assert all(fault.kind in KINDS and fault.targets for fault in scenes.faults)
         assert all(0.0 <= fault.at < 100.0 for fault in scenes.faults)

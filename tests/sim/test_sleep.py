@@ -23,7 +23,7 @@ def machine(b: Bench, name: str) -> Any:
 def hold(b: Bench, *ways: tuple[str, str]) -> None:
     for here, there in ways:
         path = b.world.network.path(b.ip(here), b.ip(there))
-        path.holding, path.stalled_until = True, float("inf")
+        path.holding, path.stalled = True, True
 
 
 def let_go(b: Bench) -> None:

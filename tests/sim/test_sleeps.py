@@ -11,16 +11,17 @@ import attrs
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import sleeps
-from dynamo.sim.faults.scenarios import COPIES, ZONE, Scenarios
+from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.run import plan
 from dynamo.sim.world.history import BucketChange, Outcome, ReadRow, Write
+from dynamo.sim.world.plan import Script
 from tests.sim.test_oracle_operations import Run
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
-def drawn(seed: int) -> Scenarios:
+def drawn(seed: int) -> Script:
     return sleeps.draw(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
 
 
@@ -82,6 +83,7 @@ class Rest:
 
     live: Any
     shown: str = ""
+    clients: None = None
 
     @property
     def registry(self) -> Any:

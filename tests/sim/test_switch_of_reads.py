@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import DynamoError
 from dynamo.kernel.membership.layout.proposer import BallotRound
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
-from tests.support.simulated import finish, make_bucket, put, putting, read, start_world
+from tests.support.simulated import finish, make_bucket, put, putting, read, stall, start_world
 
 
 class Switching:
@@ -91,7 +91,7 @@ def test_a_new_owner_without_its_data_does_not_say_that_a_file_does_not_exist(
     assert run.world.node(run.late).view.layout.stage == "coming"
     # The other owners are slow to answer, so the reader asks the new one too.
     for path in run.world.network.paths(run.ips(run.reader), run.ips(*run.owners)):
-        run.world.network.stall(path, 0.5)
+        stall(run.world, path, 0.5)
     assert read(run.world, run.reader, "k", r=1) == {b"x"}
 
 

@@ -18,7 +18,7 @@ from dynamo.sim.world.world import World
 from tests.support.cluster import Body
 from tests.support.messages import decode_ops
 from tests.support.random_seeds import make_seeds
-from tests.support.simulated import delete, finish, make_bucket, put, read, start_world
+from tests.support.simulated import delete, finish, make_bucket, put, read, stall, start_world
 
 SETTINGS: dict[str, Any] = {"cluster": {"partitions": 64}, "repair": {"interval": 60}}
 
@@ -32,13 +32,13 @@ def started(seed: int, size: int = 4) -> World:
 def records(world: World) -> dict[str, int]:
     """Return the number of rows on each disk, own records and copies for others."""
     return {
-        name: sum(1 for table in ("records", "held") for _ in host.drive.durable().scan(table, b""))
+        name: sum(1 for table in ("records", "held") for _ in host.drive.view().scan(table, b""))
         for name, host in world.hosts.items()
     }
 
 
 def tombstones(world: World) -> int:
-    return sum(tombstone_index.count(host.drive.durable()) for host in world.hosts.values())
+    return sum(tombstone_index.count(host.drive.view()) for host in world.hosts.values())
 
 
 def alive(world: World) -> set[bytes]:
@@ -46,7 +46,7 @@ def alive(world: World) -> set[bytes]:
     found = set()
     for host in world.hosts.values():
         for table in ("records", "held"):
-            for row, data in host.drive.durable().scan(table, b""):
+            for row, data in host.drive.view().scan(table, b""):
                 if decode(table, row, data).record.siblings():
                     found.add(row)
     return found
@@ -257,7 +257,7 @@ def fault(world: World, rng: Random) -> None:
         rng.choice([world.kill, world.cut_power, lambda n: host.machine.pause()])(name)
     elif chance < 0.2:
         other = world.hosts[rng.choice(world.names)].machine.ip
-        world.network.stall(world.network.path(host.machine.ip, other), rng.uniform(0, 15))
+        stall(world, world.network.path(host.machine.ip, other), rng.uniform(0, 15))
 
 
 async def change(

@@ -33,12 +33,12 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
 from dynamo.sim.world.open_node import OpenNode
 from dynamo.sim.world.reactor import Reactor
 from tests.support.links import FarPeer
+from tests.support.memory_chunks import MemoryChunks
 
 if TYPE_CHECKING:
     from tests.support.cluster import TestCluster

@@ -16,8 +16,8 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.disk import build_records, draft, now
+from tests.support.memory_chunks import MemoryChunks
 
 BUCKET = Bucket("b").create(1, 1, BucketProperties())
 

@@ -20,8 +20,8 @@ from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.runtime.worker_threads import Run, run_here
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
+from tests.support.memory_chunks import MemoryChunks
 
 T = TypeVar("T")
 BUCKET_ID = b"bucket-1"

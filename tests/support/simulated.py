@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.sim.world.network import Link
 from dynamo.sim.world.world import World
 from tests.support.cluster import Body
 
@@ -51,6 +52,12 @@ def pause_sweeps(world: World) -> None:
     for name in world.running():
         for task in SWEEPS:
             world.node(name).background.runner.pause(task)
+
+
+def stall(world: World, path: Link, seconds: float) -> None:
+    """Block the streams on a link for some seconds. Datagrams still pass."""
+    path.stalled = True
+    world.schedule.callLater(seconds, world.network.open, path)
 
 
 def finish(world: World, work: Coroutine[Any, Any, Any]) -> Any:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Ending, HttpClient, Response
-from dynamo.sim.world.history import History, Memory, Outcomes, Place, ReadRow
+from dynamo.sim.world.history import FileId, History, Memory, Outcomes, ReadRow, path
 from dynamo.sim.world.plan import Operation
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
@@ -26,34 +28,29 @@ class SimulatedClient:
         reactor = Reactor(world.client_machine(f"c{number + 1}", number + 1))
         self._caller = HttpClient(reactor)
         self.now = world.schedule.seconds
-        self.memory: dict[Place, Memory] = {}
+        self.memory: dict[FileId, Memory] = {}
 
     def ask(
         self,
         node: str,
         request: bytes,
-        *,
-        head: bool = False,
-        seconds: float = PATIENCE_S,
-        ending: Ending = "reset",
         port: int = API_PORT,
+        seconds: float = PATIENCE_S,
+        **how: Any,
     ) -> Deferred[Response]:
         """Send a request to a node (`HttpClient.ask`)."""
-        place = (self._world.hosts[node].machine.ip, port)
-        return self._caller.ask(place, request, head=head, seconds=seconds, ending=ending)
+        return self._caller.ask(self._world.address(node, port), request, seconds=seconds, **how)
 
-    async def request(
-        self, operation: Operation, request: bytes, *, target: str = "", head: bool = False
-    ) -> Response:
+    async def request(self, operation: Operation, request: bytes) -> Response:
         """Send a request of an operation and record its outcome.
 
         If there is no answer, some operations send the same request again to another node.
         """
-        answer = await self._request(operation, request, target, head)
+        answer = await self._request(operation, request)
         if not operation.again or (answer.status and answer.status < 500):
             return answer
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        second = await self._request(operation, requests.second_try(request), target, head)
+        second = await self._request(operation, requests.second_try(request))
         farewell = second.farewell or answer.farewell
         if farewell is not None and farewell is not answer.farewell:
             farewell.earlier = answer.farewell
@@ -61,9 +58,7 @@ class SimulatedClient:
             second, sent=second.sent or answer.sent, again=answer.sent, farewell=farewell
         )
 
-    async def _request(
-        self, operation: Operation, request: bytes, target: str, head: bool
-    ) -> Response:
+    async def _request(self, operation: Operation, request: bytes) -> Response:
         timeout = operation.options.get("timeout")
         patience = operation.patience or (float(timeout) + 2.0 if timeout else PATIENCE_S)
         ending: Ending = "reset"
@@ -75,25 +70,30 @@ class SimulatedClient:
             ending = endings[operation.number % len(endings)]
         begun = self.now()
         port = S3_PORT if operation.kind == "delete_version" else API_PORT
-        answer = await self.ask(
-            operation.entry, request, head=head, seconds=patience, ending=ending, port=port
+        head = operation.kind == "head"
+        answer = await self.ask(operation.entry, request, port, patience, head=head, ending=ending)
+        outcome = Outcomes(
+            operation.kind,
+            operation.entry,
+            f"{operation.bucket}/{operation.key}",
+            begun,
+            self.now(),
+            answer.status,
+            answer.failed,
+            operation.patience or (float(timeout) if timeout else PATIENCE_S),
+            answer.body.decode("utf-8", "replace") if answer.status >= 500 else "",
+            answer.stale,
         )
-        if self.history.watcher is not None:
-            self.history.watcher.ended(
-                Outcomes(
-                    operation.kind,
-                    operation.entry,
-                    target or f"{operation.bucket}/{operation.key}",
-                    begun,
-                    self.now(),
-                    answer.status,
-                    answer.failed,
-                    operation.patience or (float(timeout) if timeout else PATIENCE_S),
-                    answer.body.decode("utf-8", "replace") if answer.status >= 500 else "",
-                    answer.stale,
-                )
-            )
+        self.history.watcher.ended(outcome)
         return answer
+
+    async def on_object(
+        self, operation: Operation, method: bytes, *headers: tuple[bytes, bytes], **options: str
+    ) -> Response:
+        """Send a request without a body for the file of an operation."""
+        options = operation.options | options
+        request = requests.on_object(method, *operation.file, options, list(headers))
+        return await self.request(operation, request)
 
     # Reading.
 
@@ -106,22 +106,19 @@ class SimulatedClient:
         newest: bool = False,
     ) -> ReadRow:
         """Record which versions a read has shown. Remember their context for later writes."""
-        r = operation.options.get("r")
         read = ReadRow(
-            operation.bucket,
-            operation.key,
+            *operation.file,
             self.number,
             operation.entry,
             begun,
             self.now(),
             shown,
             newest,
-            None if r is None else int(r),
+            operation.count("r"),
             operation.options.get("quorum"),
         )
         if context and not newest:
-            place = (operation.bucket, operation.key)
-            self.memory[place] = Memory(context, shown, begun)
+            self.memory[operation.file] = Memory(context, shown)
         self.history.add(read)
         return read
 
@@ -131,8 +128,8 @@ class SimulatedClient:
         If no write to this key has it, report a violation and return "".
         """
         write = self.history.by_etag.get(etag)
-        if write is None or write.place != (operation.bucket, operation.key):
-            of = f"{write.id} of {write.place}" if write is not None else "nobody's bytes"
+        if write is None or write.file != operation.file:
+            of = f"{write.id} of {write.file}" if write is not None else "nobody's bytes"
             self.wrong("I2", f"{operation.entry} showed {of} (ETag {etag}) as {where(operation)}")
             return ""
         return write.id
@@ -156,14 +153,13 @@ class SimulatedClient:
                 f"{operation.entry} gave {len(answer.body)} B that are not the {len(body)} B of "
                 f"{name} for {where(operation)}",
             )
-        elif self.history.watcher is not None:
+        else:
             self.history.watcher.held("I13")
         return frozenset((name,))
 
     def wrong(self, invariant: str, text: str) -> None:
-        if self.history.watcher is not None:
-            self.history.watcher.wrong(invariant, text)
+        self.history.watcher.broken(invariant, text)
 
 
 def where(operation: Operation) -> str:
-    return f"{operation.bucket}/{operation.key[:40]}"
+    return path(operation.file)

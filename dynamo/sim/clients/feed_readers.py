@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-import attrs
 import msgspec
-from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.features.feed.rules.changes import EVERYTHING
@@ -18,7 +16,7 @@ from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.world.plan import Operation, PlannedReader
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT, World
+from dynamo.sim.world.world import World
 
 READERS = 3
 PAUSES_S = (1.0, 4.0, 4.0, 15.0, 1000.0)
@@ -61,36 +59,24 @@ class _Page(msgspec.Struct):
     more: bool
 
 
-@attrs.define(eq=False)
 class SimulatedReader:
     """A reader on a machine of its own."""
 
-    world: World
-    planned: PlannedReader
-    number: int
-    reports: list[ToldChange] = attrs.field(factory=list)
-    """All changes that the reader has got, in the order of their arrival."""
-
-    began: float | None = None
-    """Time when the reader got its first position."""
-
-    is_busy: bool = False
-    _position: str | None = None
-    _clock: Reactor = attrs.field(init=False)
-    _http: HttpClient = attrs.field(init=False)
-    _rng: Random = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        machine = self.world.client_machine(f"r{self.number + 1}", FIRST_MACHINE + self.number)
-        self._clock = Reactor(machine)
+    def __init__(self, world: World, planned: PlannedReader, number: int) -> None:
+        self.world, self.planned, self.number = world, planned, number
+        self.reports: list[ToldChange] = []
+        """All changes that the reader has got, in the order of their arrival."""
+        self.began: float | None = None
+        """Time when the reader got its first position."""
+        self.is_busy = False
+        self._position = EVERYTHING if planned.wants_all else None
+        self._clock = Reactor(world.client_machine(f"r{number + 1}", FIRST_MACHINE + number))
         self._http = HttpClient(self._clock)
-        self._rng = Random(f"{self.world.seed}:reader:{self.number}")
-        self._position = EVERYTHING if self.planned.wants_all else None
+        self._rng = Random(f"{world.seed}:reader:{number}")
 
     def begin(self, seconds: float) -> None:
         """Read for so many seconds from now."""
-        done = Deferred.fromCoroutine(self._follow(self._clock.seconds() + seconds))
-        done.addErrback(lambda f: self.world.schedule.callLater(0.0, f.raiseException))
+        self.world.schedule.spawn(self._follow(self._clock.seconds() + seconds))
 
     async def _follow(self, until: float) -> None:
         rng, pause_s = self._rng, self.planned.at
@@ -107,10 +93,10 @@ class SimulatedReader:
         """Read a page. Return True if the feed has ended with it, or the answer if it is none."""
         options = {"limit": str(limit), "wait": str(wait_s)}
         options |= {} if self._position is None else {"after": self._position}
-        place = (self.world.hosts[node].machine.ip, API_PORT)
+        address = self.world.address(node)
         request = requests.get_changes(self.planned.bucket, options)
         self.is_busy = True
-        answer = await self._http.ask(place, request, seconds=PATIENCE_S + wait_s)
+        answer = await self._http.ask(address, request, seconds=PATIENCE_S + wait_s)
         self.is_busy = False
         if answer.status != 200:
             return answer

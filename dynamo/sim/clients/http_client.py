@@ -66,6 +66,14 @@ class Response:
         """Return the value of a header, or "" if there is none."""
         return self.headers.get(name, b"").decode("utf-8", "replace")
 
+    @property
+    def etag(self) -> str:
+        return self.header(b"etag").strip('"')
+
+    @property
+    def context(self) -> str:
+        return self.header(b"x-dynamo-context")
+
 
 def request_bytes(
     method: bytes, target: bytes, headers: list[tuple[bytes, bytes]], body: bytes = b""
@@ -87,26 +95,25 @@ class HttpClient:
 
     def ask(
         self,
-        place: tuple[str, int],
+        address: tuple[str, int],
         request: bytes,
         *,
         head: bool = False,
         seconds: float,
         ending: Ending = "reset",
     ) -> Deferred[Response]:
-        """Send `request` to the node at `place` (IP address and port). The Deferred never fails.
+        """Send `request` to the node at `address` (IP address and port). The Deferred never fails.
 
         `head` says that the answer has no body, whatever its `Content-Length`. After `seconds`
         without an answer the client gives up, and ends the connection as `ending` says.
         """
-        asked = _Asked(request, head, Deferred(), ending)
-        idle = self._idle.setdefault(place, [])
+        idle = self._idle.setdefault(address, [])
         if idle:
             line = idle.pop()
         else:
             line = _Line(self._reactor, idle)
-            line.connect(place, seconds)
-        asked.timer = self._reactor.callLater(seconds, line.give_up)
+            line.connect(address, seconds)
+        asked = _Asked(request, head, ending, self._reactor.callLater(seconds, line.give_up))
         line.carry(asked)
         return asked.answer
 
@@ -117,15 +124,9 @@ class _Asked:
 
     request: bytes
     head: bool
-    answer: Deferred[Response]
-    ending: Ending = "reset"
-    timer: IDelayedCall | None = None
-
-    def done(self, answer: Response) -> None:
-        timer, self.timer = self.timer, None
-        if timer is not None and timer.active():
-            timer.cancel()
-        self.answer.callback(answer)
+    ending: Ending
+    timer: IDelayedCall
+    answer: Deferred[Response] = attrs.field(factory=Deferred)
 
 
 class _Factory(ClientFactory):
@@ -154,9 +155,9 @@ class _Line(Protocol):
         self._open = self._over = self._used = False
         self._renew()
 
-    def connect(self, place: tuple[str, int], seconds: float) -> None:
+    def connect(self, address: tuple[str, int], seconds: float) -> None:
         """Begin to connect."""
-        self._connector = self._reactor.connectTCP(*place, _Factory(self), seconds + 1.0)
+        self._connector = self._reactor.connectTCP(*address, _Factory(self), seconds + 1.0)
 
     def carry(self, asked: _Asked) -> None:
         """Send a request as soon as the connection is open."""
@@ -164,14 +165,21 @@ class _Line(Protocol):
         if self._open:
             self.transport.write(asked.request)
 
+    def _answer(self, answer: Response) -> None:
+        """End the request that the connection carries, if there is one."""
+        asked, self._asked = self._asked, None
+        if asked is not None:
+            if asked.timer.active():
+                asked.timer.cancel()
+            asked.answer.callback(answer)
+
     def give_up(self) -> None:
         """End the connection, because the client has waited long enough."""
-        asked, self._asked = self._asked, None
-        sent, self._over = self._open, True
-        ending = "reset" if asked is None else asked.ending
+        assert self._asked is not None
+        sent, self._over, ending = self._open, True, self._asked.ending
         farewell = Farewell() if sent else None
         if not self._open:
-            self._connector.stopConnecting()
+            self._connector.stopConnecting()  # This answers with a timeout, too.
         elif ending == "hold":
             self._reactor.callLater(HELD_S, self._end, farewell)
         elif ending == "close":
@@ -180,8 +188,7 @@ class _Line(Protocol):
             self.transport.abortConnection()
         if farewell is not None and ending != "hold":
             self._reactor.callLater(LOOK_S, self._look_for, farewell)
-        if asked is not None:
-            asked.done(Response(0, {}, b"", "timeout", sent, farewell=farewell))
+        self._answer(Response(0, {}, b"", "timeout", sent, farewell=farewell))
 
     def _end(self, farewell: Farewell) -> None:
         """End a connection that the client has left open."""
@@ -197,11 +204,9 @@ class _Line(Protocol):
 
     def not_made(self, reason: Failure) -> None:
         """Answer that the connection could not be opened."""
-        asked, self._asked = self._asked, None
         self._over = True
-        if asked is not None:
-            refused = reason.check(ConnectionRefusedError) is not None
-            asked.done(Response(0, {}, b"", "refused" if refused else "timeout", False))
+        refused = reason.check(ConnectionRefusedError) is not None
+        self._answer(Response(0, {}, b"", "refused" if refused else "timeout", False))
 
     # Called by the transport.
 
@@ -226,15 +231,14 @@ class _Line(Protocol):
         self._open, self._over = False, True
         if self in self._idle:
             self._idle.remove(self)
-        asked, self._asked = self._asked, None
-        if asked is None:
+        if self._asked is None:
             return
         stale = self._used and not self._begun
         if stale:
             # The node was probably restarted, so its other connections are dead too.
             for line in list(self._idle):
                 line._break_off()
-        asked.done(Response(0, {}, b"", "lost", stale=stale))
+        self._answer(Response(0, {}, b"", "lost", stale=stale))
 
     # Called by the parser.
 
@@ -260,8 +264,7 @@ class _Line(Protocol):
         self._complete = self._keep = self._begun = False
 
     def _finish(self) -> None:
-        asked, self._asked = self._asked, None
-        if asked is None:
+        if self._asked is None:
             self._break_off()  # This is an answer without a request.
             return
         answer = Response(self._parser.get_status_code(), self._headers, b"".join(self._body))
@@ -273,13 +276,11 @@ class _Line(Protocol):
         else:
             self._over = True
             self.transport.loseConnection()
-        asked.done(answer)
+        self._answer(answer)
 
     def _break_off(self) -> None:
-        asked, self._asked = self._asked, None
         self._over = True
         if self in self._idle:
             self._idle.remove(self)
         self.transport.abortConnection()
-        if asked is not None:
-            asked.done(Response(0, {}, b"", "lost"))
+        self._answer(Response(0, {}, b"", "lost"))

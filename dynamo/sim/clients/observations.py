@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
-from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Watcher, Write
+from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Watcher, Write, path
 from dynamo.sim.world.tally import Tally
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import World
+from dynamo.sim.world.world import World
 
 KEY_SHOWN = 40
 
 
-class Observations:
+class Observations(Watcher):
     """A watcher of the history that passes every event on to the watcher `next`.
 
     It also writes new violations to the trace, right after the event that revealed them.
     """
 
-    def __init__(self, world: World, tally: Tally, next: Watcher | None) -> None:
+    def __init__(self, world: World, tally: Tally, next: Watcher) -> None:
         self.counts: Counter[str] = Counter()
         """Requests by kind and result, such as "put 200" and "get timeout"."""
 
@@ -34,31 +31,27 @@ class Observations:
         seen = "" if write.seen is None else f" having seen {_ids(write.seen)}"
         if write.needs is not None:
             seen = f" if it is {write.needs or 'absent'}"
-        text = f"{write.id} ({what}) to {_place(write)} at {write.entry}{seen}: {write.outcome}"
+        text = f"{write.id} ({what}) to {path(write.file)} at {write.entry}{seen}: {write.outcome}"
         self._tell(f"c{write.client + 1}", f"{text} {write.status or ''}", write.begun)
-        if self._next is not None:
-            self._next.wrote(write)
+        self._next.wrote(write)
         self.tell_violations()
 
     def read(self, read: ReadRow) -> None:
-        text = f"reads {_place(read)} at {read.entry}: {_ids(read.shown)}"
+        text = f"reads {path(read.file)} at {read.entry}: {_ids(read.shown)}"
         self._tell(f"c{read.client + 1}", text + (" (newest)" if read.newest else ""), read.begun)
-        if self._next is not None:
-            self._next.read(read)
+        self._next.read(read)
         self.tell_violations()
 
     def listed(self, listing: Listing) -> None:
         text = f"lists {listing.bucket} at {listing.entry}: {len(listing.entries)} keys"
         self._tell("client", text, listing.begun)
-        if self._next is not None:
-            self._next.listed(listing)
+        self._next.listed(listing)
         self.tell_violations()
 
     def changed(self, change: BucketChange) -> None:
         what = "deletes" if change.deletes else "makes"
         self._tell("client", f"{what} bucket {change.bucket}: {change.outcome}", change.begun)
-        if self._next is not None:
-            self._next.changed(change)
+        self._next.changed(change)
         self.tell_violations()
 
     def ended(self, outcome: Outcomes) -> None:
@@ -67,18 +60,15 @@ class Observations:
         if outcome.word or outcome.status >= 400:
             text = f"{outcome.kind} of {outcome.target[:KEY_SHOWN]} at {outcome.entry}: {result}"
             self._tell("client", text, outcome.begun)
-        if self._next is not None:
-            self._next.ended(outcome)
+        self._next.ended(outcome)
         self.tell_violations()
 
-    def wrong(self, invariant: str, text: str) -> None:
-        if self._next is not None:
-            self._next.wrong(invariant, text)
+    def broken(self, invariant: str, text: str) -> None:
+        self._next.broken(invariant, text)
         self.tell_violations()
 
     def held(self, invariant: str) -> None:
-        if self._next is not None:
-            self._next.held(invariant)
+        self._next.held(invariant)
 
     def tell_violations(self) -> None:
         """Write the violations to the trace that are new since the last call."""
@@ -91,10 +81,6 @@ class Observations:
         trace = self._world.trace
         if trace.on:
             trace.add(who, f"{text}, after {self._world.schedule.now - begun:.3f} s")
-
-
-def _place(what: Write | ReadRow) -> str:
-    return f"{what.bucket}/{what.key[:KEY_SHOWN]}"
 
 
 def _ids(ids: frozenset[str]) -> str:

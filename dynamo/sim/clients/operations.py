@@ -39,13 +39,11 @@ async def read_key(
 
     With `whole`, also read the bytes of each sibling.
     """
-    bucket, key, options = operation.bucket, operation.key, operation.options
     begun = client.now()
-    request = requests.on_object(b"GET", bucket, key, options, [])
-    answer = await client.request(operation, request)
+    answer = await client.on_object(operation, b"GET")
     shown: frozenset[str]
     if answer.status == 200:
-        shown = client.whole(operation, answer, answer.header(b"etag").strip('"'))
+        shown = client.whole(operation, answer, answer.etag)
     elif answer.status == 300:
         versions = msgspec.json.decode(answer.body)["versions"]
         ids = [client.named(operation, version["etag"]) for version in versions]
@@ -53,25 +51,15 @@ async def read_key(
         if len(set(once)) < len(once):
             client.wrong("I11", f"{operation.entry} showed a write twice: {where(operation)} {ids}")
         shown = frozenset(i for i in ids if i)
-        if whole:
-            for version in versions:
-                await _one_version(client, operation, version)
-    elif answer.status == 404 and answer.header(b"x-dynamo-context"):
+        for version in versions if whole else ():
+            sibling = await client.on_object(operation, b"GET", version=version["id"])
+            if sibling.status == 200:  # It may have been replaced since it was listed.
+                client.whole(operation, sibling, version["etag"])
+    elif answer.status == 404 and answer.context:
         shown = frozenset()
     else:
         return answer
-    return client.saw(operation, begun, shown, answer.header(b"x-dynamo-context"))
-
-
-async def _one_version(
-    client: SimulatedClient, operation: Operation, version: dict[str, Any]
-) -> None:
-    """Read and check one of several siblings. It may have been replaced since they were listed."""
-    options = {**operation.options, "version": version["id"]}
-    request = requests.on_object(b"GET", operation.bucket, operation.key, options, [])
-    answer = await client.request(operation, request)
-    if answer.status == 200:
-        client.whole(operation, answer, version["etag"])
+    return client.saw(operation, begun, shown, answer.context)
 
 
 async def _get(client: SimulatedClient, operation: Operation) -> None:
@@ -79,33 +67,26 @@ async def _get(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _head(client: SimulatedClient, operation: Operation) -> None:
-    bucket, key, options = operation.bucket, operation.key, operation.options
     begun = client.now()
-    request = requests.on_object(b"HEAD", bucket, key, options, [])
-    answer = await client.request(operation, request, head=True)
+    answer = await client.on_object(operation, b"HEAD")
     if answer.status == 200:
-        name = client.named(operation, answer.header(b"etag").strip('"'))
+        name = client.named(operation, answer.etag)
         size = answer.header(b"content-length")
         if name and size != str(len(client.history.writes[name].body)):
             client.wrong("I13", f"{operation.entry} told {size} B of {name}, {where(operation)}")
-        client.saw(
-            operation, begun, frozenset((name,) if name else ()), answer.header(b"x-dynamo-context")
-        )
-    elif answer.status == 404 and answer.header(b"x-dynamo-context"):
-        client.saw(operation, begun, frozenset(), answer.header(b"x-dynamo-context"))
+        client.saw(operation, begun, frozenset((name,) if name else ()), answer.context)
+    elif answer.status == 404 and answer.context:
+        client.saw(operation, begun, frozenset(), answer.context)
 
 
 async def _range(client: SimulatedClient, operation: Operation) -> None:
     first = operation.number % 30
     last = first + operation.number % 50
-    headers = [(b"Range", b"bytes=%d-%d" % (first, last))]
-    bucket, key, options = operation.bucket, operation.key, operation.options
-    request = requests.on_object(b"GET", bucket, key, options, headers)
-    answer = await client.request(operation, request)
+    answer = await client.on_object(operation, b"GET", (b"Range", b"bytes=%d-%d" % (first, last)))
     if answer.status == 206:
-        client.whole(operation, answer, answer.header(b"etag").strip('"'), (first, last))
+        client.whole(operation, answer, answer.etag, (first, last))
     elif answer.status == 200:
-        client.whole(operation, answer, answer.header(b"etag").strip('"'))
+        client.whole(operation, answer, answer.etag)
 
 
 async def _open(client: SimulatedClient, operation: Operation) -> None:
@@ -113,9 +94,9 @@ async def _open(client: SimulatedClient, operation: Operation) -> None:
     request = requests.get_file(operation.bucket, operation.key)
     answer = await client.request(operation, request)
     if answer.status == 200:
-        shown = client.whole(operation, answer, answer.header(b"etag").strip('"'))
+        shown = client.whole(operation, answer, answer.etag)
         newest = bool(answer.header(b"x-dynamo-siblings"))
-        client.saw(operation, begun, shown, answer.header(b"x-dynamo-context"), newest)
+        client.saw(operation, begun, shown, answer.context, newest)
 
 
 async def _look(client: SimulatedClient, operation: Operation) -> None:
@@ -141,19 +122,10 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
             break
     else:
         return
-    if client.history.watcher is not None:
-        r = operation.options.get("r")
-        client.history.watcher.listed(
-            Listing(
-                operation.bucket,
-                operation.entry,
-                begun,
-                client.now(),
-                tuple(entries),
-                None if r is None else int(r),
-                operation.options.get("quorum"),
-            )
-        )
+    quorum = operation.count("r"), operation.options.get("quorum")
+    client.history.watcher.listed(
+        Listing(operation.bucket, operation.entry, begun, client.now(), tuple(entries), *quorum)
+    )
 
 
 async def _buckets(client: SimulatedClient, operation: Operation) -> None:
@@ -161,14 +133,13 @@ async def _buckets(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _write(client: SimulatedClient, operation: Operation) -> None:
-    place = (operation.bucket, operation.key)
     memory: Memory | None = None
     if operation.kind == "create":
-        memory = Memory("", frozenset(), client.now())
+        memory = Memory("", frozenset())
     elif operation.seen:
-        if place not in client.memory:
+        if operation.file not in client.memory:
             await read_key(client, operation, False)
-        memory = client.memory.get(place)
+        memory = client.memory.get(operation.file)
         if memory is None:
             return  # The read failed, so the client has no context to send.
     await _send_write(client, operation, memory)
@@ -178,7 +149,7 @@ async def _write_if(client: SimulatedClient, operation: Operation) -> None:
     """Send a write with a condition. If no client has seen a version to name, create the file."""
     if operation.seen:
         await read_key(client, operation, False)
-    needs = client.history.last_seen.get((operation.bucket, operation.key), "")
+    needs = client.history.last_seen.get(operation.file, "")
     if needs or operation.kind != "delete_if":
         await _send_write(client, operation, None, "" if operation.kind == "create_if" else needs)
 
@@ -187,20 +158,17 @@ async def _send_write(
     client: SimulatedClient, operation: Operation, memory: Memory | None, needs: str | None = None
 ) -> None:
     """Send a write with the context in `memory`, or with a condition (`Write.needs`)."""
-    place = (operation.bucket, operation.key)
     deletes = operation.kind in ("delete", "erase", "delete_if")
-    w = operation.options.get("w")
     write = Write(
         f"w{operation.number}",
-        *place,
+        *operation.file,
         client.number,
         operation.entry,
         client.now(),
         deletes,
         None if memory is None else memory.seen,
         "" if memory is None else memory.context,
-        0.0 if memory is None else memory.since,
-        None if w is None else int(w),
+        operation.count("w"),
         operation.options.get("quorum"),
         b"" if deletes else body_of(f"w{operation.number}", operation.size),
         again=bool(operation.again),
@@ -216,7 +184,7 @@ async def _send_write(
         if told["etag"] != write.etag:
             client.wrong("I2", f"{write.id} was stored as {told['etag']}, {where(operation)}")
     if operation.number % 4 or answer.status == 400:
-        client.memory.pop(place, None)
+        client.memory.pop(write.file, None)
     # These answers to a condition hold for all tries of the request.
     is_denied = needs is not None and answer.status in (404, 412)
     outcome = "refused" if is_denied else outcome_of(answer)
@@ -240,22 +208,22 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
         return
     if answer.status == 200 and (made := msgspec.json.decode(answer.body)["id"]) != write.version:
         client.wrong("I24", f"{write.id} of {where(operation)} was {write.version}, then {made}")
-    elif client.history.watcher is not None:
+    else:
         client.history.watcher.held("I24")
 
 
 async def list_versions(client: SimulatedClient, operation: Operation) -> VersionListing | None:
     """List the versions of a file. Return None if that fails."""
-    place, begun = (operation.bucket, operation.key), client.now()
-    answer = await client.request(operation, requests.get_versions(*place))
+    file, begun = operation.file, client.now()
+    answer = await client.request(operation, requests.get_versions(*file))
     if answer.status not in (200, 404):
         return None
     etags, page = {}, msgspec.json.decode(answer.body)
     for version in page["versions"] if answer.status == 200 else ():
         etags[version["id"]] = version["etag"] or ""
     assert not page.get("next"), "no run writes so many versions"
-    listing = VersionListing(place, begun, client.now(), etags)
-    client.history.version_listings.setdefault(place, []).append(listing)
+    listing = VersionListing(file, begun, client.now(), etags)
+    client.history.version_listings.setdefault(file, []).append(listing)
     return listing
 
 
@@ -265,9 +233,9 @@ async def _delete_version(client: SimulatedClient, operation: Operation) -> None
         return
     version_id, etag = list(listing.etags.items())[operation.number % len(listing.etags)]
     removal = Removal(version_id, etag, client.now())
-    client.history.removals.setdefault(listing.place, []).append(removal)
+    client.history.removals.setdefault(listing.file, []).append(removal)
     headers = [(b"Idempotency-Key", b"r%d" % operation.number)] if operation.again else []
-    request = requests.delete_version(*listing.place, version_id, headers)
+    request = requests.delete_version(*listing.file, version_id, headers)
     answer = await client.request(operation, request)
     removal.ended, removal.is_acked = client.now(), outcome_of(answer) == "acked"
 
@@ -278,13 +246,12 @@ async def _conditional(client: SimulatedClient, operation: Operation) -> None:
     Its bytes are not in the history, so a node that stores them is found out.
     """
     headers = [(b"If-None-Match", b"*") if operation.number % 2 else (b"If-Match", b'"x"')]
-    bucket, key = operation.bucket, operation.key
     body = body_of(f"never{operation.number}", min(operation.size, 1000))
-    request = requests.on_object(b"PUT", bucket, key, {}, headers, body)
+    request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
     answer = await client.request(operation, request)
-    if answer.status == 501 and client.history.watcher is not None:
+    if answer.status == 501:
         client.history.watcher.held("I14")
-    elif 0 < answer.status < 500 and (bucket in BUCKETS or answer.status != 404):
+    elif 0 < answer.status < 500 and (operation.bucket in BUCKETS or answer.status != 404):
         told = f"{operation.entry} answered a conditional write of {where(operation)}"
         client.wrong("I14", f"{told} with {answer.status}")
 
@@ -294,10 +261,9 @@ async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
 
     Nodes must refuse it.
     """
-    bucket, key = operation.bucket, operation.key
     body = body_of(f"never{operation.number}", operation.size)
     headers = [(b"Content-MD5", b64encode(bytes(16)))]
-    request = requests.on_object(b"PUT", bucket, key, {}, headers, body)
+    request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
     answer = await client.request(operation, request)
     if 200 <= answer.status < 300:
         client.wrong("I2", f"{operation.entry} stored damaged bytes for {where(operation)}")

@@ -8,13 +8,12 @@ one. Races therefore begin just before the faults of the run, and some bring a f
 from __future__ import annotations
 
 from collections.abc import Sequence
-from random import Random
 
 import attrs
 
 from dynamo.features.versioning.rules.file_versions import Versioning
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.world.plan import Operation, PlannedFault
+from dynamo.sim.world.plan import PlannedFault, Script
 
 
 @attrs.frozen
@@ -60,19 +59,8 @@ FRESH_FILES = 3
 """Files that are created by a race while the nodes purge their tombstones."""
 
 
-@attrs.define(eq=False)
-class Races:
-    """The races of a run. A node gets more requests if it is in `names` more often.
-
-    The operations are numbered from `first`.
-    """
-
-    rng: Random
-    names: Sequence[str]
-    clients: int
-    first: int
-    operations: list[Operation] = attrs.field(factory=list)
-    faults: list[PlannedFault] = attrs.field(factory=list)
+class Races(Script):
+    """The races of a run. A node gets more requests if it is in `names` more often."""
 
     def draw(self, faults: Sequence[PlannedFault], seconds: float, *, links: bool) -> None:
         """Draw the races for a run with these `faults`. With `links`, no process may fail."""
@@ -85,9 +73,7 @@ class Races:
             if not links and rng.random() < OWN_FAULTS_SHARE:
                 begins, lasts = at + rng.uniform(0.001, 0.015), rng.uniform(0.05, 3.0)
                 kind = rng.choice(OWN_FAULTS)
-                self.faults.append(
-                    PlannedFault(at=begins, kind=kind, targets=(entry,), seconds=lasts)
-                )
+                self.faults.append(PlannedFault(begins, kind, (entry,), lasts))
         for fault in rng.sample(faults, min(len(faults), RACES // 2)):
             file = rng.choice(files)
             self._race(fault.at - rng.uniform(0.0, 0.015), *file)
@@ -115,18 +101,15 @@ class Races:
         rng = self.rng
         may_repeat = is_hasty and kind != "get"
         size = rng.randint(70_000, 90_000) if rng.random() < 0.04 else rng.randint(24, 400)
-        self.operations.append(
-            Operation(
-                number=self.first + len(self.operations),
-                at=max(at, 0.0),
-                client=rng.randrange(self.clients),
-                kind=kind,
-                entry=rng.choice(self.names),
-                bucket=bucket,
-                key=key,
-                seen=kind in ("replace_if", "delete_if") and rng.random() < 0.3,
-                size=size if kind in ("create_if", "replace_if", "put") else 0,
-                patience=rng.choice(PATIENCES_S) if may_repeat else 0.0,
-                again=rng.choice(self.names) if may_repeat and rng.random() < 0.6 else "",
-            )
+        self.add(
+            at,
+            kind,
+            client=self.any_client(),
+            entry=rng.choice(self.names),
+            bucket=bucket,
+            key=key,
+            seen=kind in ("replace_if", "delete_if") and rng.random() < 0.3,
+            size=size if kind in ("create_if", "replace_if", "put") else 0,
+            patience=rng.choice(PATIENCES_S) if may_repeat else 0.0,
+            again=rng.choice(self.names) if may_repeat and rng.random() < 0.6 else "",
         )

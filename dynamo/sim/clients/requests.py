@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -28,8 +28,7 @@ def second_try(request: bytes) -> bytes:
 
 def fields(path: bytes, **given: str) -> bytes:
     """Return a POST of a form without a file."""
-    body = "&".join(f"{name}={quote(value, safe='')}" for name, value in given.items())
-    return request_bytes(b"POST", path, _FIELDS, body.encode())
+    return request_bytes(b"POST", path, _FIELDS, urlencode(given, quote_via=quote).encode())
 
 
 def form(path: bytes, file: bytes, **given: str) -> bytes:
@@ -91,19 +90,10 @@ def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
 
 def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
     """Return a request that creates a bucket with these properties, or sets them if it exists."""
-    told = {
-        "n": properties.n,
-        "r": properties.r,
-        "w": properties.w,
-        "conflicts": properties.conflicts,
-        "quorum": properties.quorum,
-    }
+    told = {name: getattr(properties, name) for name in ("n", "r", "w", "conflicts", "quorum")}
     path = f"/v1/buckets/{encode_segment(bucket)}".encode()
     return request_bytes(b"PUT", path, [], msgspec.json.encode(told))
 
 
 def _target(path: str, options: Mapping[str, str]) -> bytes:
-    if not options:
-        return path.encode()
-    query = "&".join(f"{name}={quote(value, safe='')}" for name, value in options.items())
-    return f"{path}?{query}".encode()
+    return (f"{path}?{urlencode(options, quote_via=quote)}" if options else path).encode()

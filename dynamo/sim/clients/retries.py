@@ -15,11 +15,15 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-import attrs
-
 from dynamo.kernel.model.record import REPLACED_MAX, RETRIED_MS
 from dynamo.sim.clients.races import EXACT
-from dynamo.sim.world.plan import LASTING_S, Operation, Plan, PlannedFault
+from dynamo.sim.world.plan import (
+    LASTING_S,
+    Plan,
+    PlannedFault,
+    Script,
+    in_order,
+)
 
 SECONDS, FIRST_S, CLIENTS = 40.0, 6.0, 6
 SIZES = (3, 3, 4, 5, 5)
@@ -39,8 +43,9 @@ def draw(seed: int, *, links: bool) -> Plan:
     """Return the plan of a seed. With `links`, no process may fail."""
     rng = Random(f"{seed}:retries")
     names = [f"n{number}" for number in range(1, rng.choice(SIZES) + 1)]
-    drawing = _Drawing(rng, names)
-    drawing.fault(0.0, "clock_jump", ["n1"], SECONDS, rng.choice(CLOCK_ERRORS_S))
+    drawing = _Drawing(rng, names, CLIENTS)
+    error_s = rng.choice(CLOCK_ERRORS_S)
+    drawing.faults.append(PlannedFault(0.0, "clock_jump", ("n1",), SECONDS, error_s))
     at = FIRST_S
     while at < SECONDS - 6.0:
         at += drawing.hitch(at, links=links) + 1.5
@@ -52,26 +57,13 @@ def draw(seed: int, *, links: bool) -> Plan:
         size=len(names),
         clients=CLIENTS,
         seconds=SECONDS,
-        operations=tuple(sorted(drawing.operations, key=lambda each: (each.at, each.number))),
+        operations=in_order(drawing.operations),
         faults=tuple(drawing.faults),
     )
 
 
-@attrs.define(eq=False)
-class _Drawing:
+class _Drawing(Script):
     """The operations and faults of a run, while they are drawn."""
-
-    rng: Random
-    names: Sequence[str]
-    operations: list[Operation] = attrs.field(factory=list)
-    faults: list[PlannedFault] = attrs.field(factory=list)
-
-    def fault(
-        self, at: float, kind: str, targets: Sequence[str], seconds: float, amount: float = 0.0
-    ) -> None:
-        self.faults.append(
-            PlannedFault(at=at, kind=kind, targets=tuple(targets), seconds=seconds, amount=amount)
-        )
 
     def hitch(self, at: float, *, links: bool) -> float:
         """Add a fault of one node, and the requests that meet it. Return its length in seconds."""
@@ -80,10 +72,11 @@ class _Drawing:
         others = [name for name in self.names if name != slow]
         lasts = rng.choice((1.0, 1.0, 1.0, 4.0)) * rng.uniform(0.3, 1.0)
         kind = "hold" if links else rng.choice(("hold", "hold", "pause", "kill"))
-        self.fault(at, kind, [slow], lasts)
+        self.faults.append(PlannedFault(at, kind, (slow,), lasts))
         if len(others) > 2 and rng.random() < 0.4:
             # A retry that only fallbacks have stored is hidden from the first try.
-            self.fault(at, "partition", rng.sample(others, 2), lasts + rng.uniform(0.0, 0.5))
+            away, longer = tuple(rng.sample(others, 2)), lasts + rng.uniform(0.0, 0.5)
+            self.faults.append(PlannedFault(at, "partition", away, longer))
         for client in range(CLIENTS - 1):
             file = self._file(client, rng.choices(list(SHARES), list(SHARES.values()))[0])
             self._overlap(at, slow, others, file)
@@ -99,8 +92,8 @@ class _Drawing:
 
     def outlast_by_time(self, at: float) -> None:
         """Add writes that are repeated after a longer time than their files remember."""
-        for name in self.names:
-            self.fault(at, "clock_jump", [name], LASTING_S, RETRIED_MS / 1000 + 60.0)
+        jump_s = RETRIED_MS / 1000 + 60.0
+        self.faults += [PlannedFault(at, "clock_jump", (n,), LASTING_S, jump_s) for n in self.names]
         for client, bucket in enumerate(REMEMBERING):
             file = self._file(client, bucket)
             first = self._add_repeatable(at - 1.0, "put", **file)
@@ -149,9 +142,6 @@ class _Drawing:
 
     def _add(self, at: float, kind: str, entries: Sequence[str], **fields: Any) -> int:
         """Add an operation at one of the nodes `entries`, and return its number."""
-        number, entry = len(self.operations) + 1, self.rng.choice(entries)
+        entry = self.rng.choice(entries)
         size = 70_000 if self.rng.random() < 0.03 else 40
-        self.operations.append(
-            Operation(number=number, at=at, kind=kind, entry=entry, size=size, **fields)
-        )
-        return number
+        return self.add(at, kind, entry=entry, size=size, **fields)

@@ -11,12 +11,18 @@ as simple clients do.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import accumulate
 from random import Random
+from typing import Any
 
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.world.plan import LASTING_S, Operation, PlannedFault
+from dynamo.sim.world.plan import (
+    LASTING_S,
+    Operation,
+    PlannedFault,
+    Script,
+    in_order,
+)
 
 WEIGHTS = {
     # The form API.
@@ -116,14 +122,15 @@ def draw(
     """
     drawing = _Drawing(rng, names, clients, members or len(names))
     keys = {bucket: _keys(rng, bucket) for bucket in SHARES}
-    at = sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9)))
-    made = [drawing.operation(moment, keys) for moment in at]
+    for at in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
+        drawing.operation(at, keys)
     for number in range(AGAIN):
-        made += drawing.again(number, seconds)
+        drawing.again(number, seconds)
+    # What goes on too long is left out, but for the twins.
+    made, count = in_order(drawing.operations, seconds), len(drawing.operations)
     if rng.random() < TWINS_SHARE:
-        made += drawing.twins(rng.uniform(0.0, seconds * 0.8))
-    made.sort(key=lambda operation: (operation.at, operation.number))
-    return tuple(made)
+        drawing.twins(rng.uniform(0.0, seconds * 0.8))
+    return in_order((*made, *drawing.operations[count:]))
 
 
 def around(
@@ -142,7 +149,7 @@ def around(
 
     The operations are numbered from `first`.
     """
-    drawing = _Around(rng, clients, first)
+    drawing = _Around(rng, names, clients, first)
     for fault in faults:
         node, end = fault.targets[0], fault.at + fault.seconds
         rest = [name for name in names if name not in fault.targets]
@@ -151,11 +158,11 @@ def around(
         elif fault.kind == "record_flip":
             drawing.reads(fault.at, 4.0, node)
         elif fault.kind == "partition" and fault.seconds == LASTING_S:
-            drawing.late(fault.at, rest, names)
+            drawing.late(fault.at, rest)
         elif fault.kind == "partition" and any(_apart(fault, other) for other in faults):
             drawing.apart(fault, end, rest)
         elif fault.kind in RING_KINDS:
-            drawing.moves(fault.at, names)
+            drawing.moves(fault.at)
         elif fault.kind == "clock_jump":
             for _ in range(CLOCK_WRITES):
                 drawing.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
@@ -165,7 +172,7 @@ def around(
         elif fault.kind in ("kill", "stop", "power_cut"):
             for _ in range(CLOCK_WRITES):
                 drawing.write(end + rng.uniform(0.5, 5.0), node, "latest")
-    return tuple(drawing.made)
+    return tuple(drawing.operations)
 
 
 def lives(
@@ -176,23 +183,16 @@ def lives(
     Objects of the deleted bucket must not appear in the new one. The operations are numbered from
     `first`.
     """
-    made: list[Operation] = []
-    at = rng.uniform(0.0, 4.0)
+    script, at = Script(rng, names, clients, first), rng.uniform(0.0, 4.0)
     while at < seconds:
-        client = rng.randrange(clients)
+        client = script.any_client()
         for kind in ("bucket_put", "put", "put", "bucket_delete", "bucket_put", "get", "get"):
-            own = not kind.startswith("bucket_")
-            made.append(
-                Operation(
-                    number=first + len(made), at=at, client=client, kind=kind,
-                    entry=rng.choice(names), bucket=REBORN,
-                    key=f"f/h{len(made) % 2}" if own else "",
-                    size=rng.randint(*SMALL) if kind == "put" else 0,
-                )
-            )  # fmt: skip
+            key = "" if kind.startswith("bucket_") else f"f/h{len(script.operations) % 2}"
+            entry, size = rng.choice(names), rng.randint(*SMALL) if kind == "put" else 0
+            script.add(at, kind, client=client, entry=entry, bucket=REBORN, key=key, size=size)
             at += rng.uniform(0.1, 0.4)
         at += rng.uniform(2.0, 8.0)
-    return tuple(operation for operation in made if operation.at < seconds)
+    return in_order(script.operations, seconds)
 
 
 def _apart(fault: PlannedFault, other: PlannedFault) -> bool:
@@ -201,44 +201,21 @@ def _apart(fault: PlannedFault, other: PlannedFault) -> bool:
     return other.kind == "record_flip" and close and other.targets[0] not in fault.targets
 
 
-class _Around:
-    def __init__(self, rng: Random, clients: int, first: int) -> None:
-        self._rng = rng
-        self._clients = clients
-        self._first = first
-        self.made: list[Operation] = []
+class _Around(Script):
+    """The operations that meet faults."""
 
     def write(self, at: float, entry: str, bucket: str, key: str = "f/h0", kind: str = "") -> None:
-        made = kind or ("create" if is_known(key) else self._rng.choice(("create", "put")))
-        size = self._rng.randint(*SMALL)
-        self._do(at, made, entry, bucket, key, size, seen=made in ("delete", "update"))
+        made = kind or ("create" if is_known(key) else self.rng.choice(("create", "put")))
+        size = self.rng.randint(*SMALL)
+        self._do(at, made, entry, bucket, key, size=size, seen=made in ("delete", "update"))
 
-    def _do(
-        self,
-        at: float,
-        kind: str,
-        entry: str,
-        bucket: str,
-        key: str,
-        size: int,
-        seen: bool,
-        client: int | None = None,
-        **options: str,
-    ) -> None:
-        if client is None:
-            client = self._rng.randrange(self._clients)
-        self.made.append(
-            Operation(
-                number=self._first + len(self.made), at=max(at, 0.0),
-                client=client % self._clients,
-                kind=kind, entry=entry, bucket=bucket, key=key, seen=seen, size=size,
-                options=options,
-            )
-        )  # fmt: skip
+    def _do(self, at: float, kind: str, entry: str, bucket: str, key: str, **more: Any) -> None:
+        client = more.pop("client") % self.clients if "client" in more else self.any_client()
+        self.add(at, kind, client=client, entry=entry, bucket=bucket, key=key, **more)
 
     def loss(self, fault: PlannedFault, node: str) -> None:
         """Use a node just before it loses its disk, and right after."""
-        rng, end = self._rng, fault.at + fault.seconds
+        rng, end = self.rng, fault.at + fault.seconds
         last, span = end, min(6.0, fault.seconds)
         if fault.kind == "wipe":
             last, span = fault.at, 6.0
@@ -256,53 +233,54 @@ class _Around:
         The client read the key before others wrote it through this node. So the context tells the
         node nothing about the dots that it gave out and has forgotten. It must not use them again.
         """
-        rng, client = self._rng, self._rng.randrange(self._clients)
+        rng, client = self.rng, self.any_client()
         size = rng.randint(*SMALL)
-        self._do(last - span - 0.5, "put", node, "wide", key, size, False)
-        self._do(last - span - 0.2, "get", node, "wide", key, 0, False, client)
+        self._do(last - span - 0.5, "put", node, "wide", key, size=size)
+        self._do(last - span - 0.2, "get", node, "wide", key, client=client)
         for part in (0.3, 0.6):
-            self._do(last - part * span, "put", node, "wide", key, size, False, client + 1)
-        self._do(end + rng.uniform(0.05, 1.0), "put", node, "wide", key, size, True, client)
+            self._do(last - part * span, "put", node, "wide", key, size=size, client=client + 1)
+        at = end + rng.uniform(0.05, 1.0)
+        self._do(at, "put", node, "wide", key, size=size, seen=True, client=client)
 
     def reads(self, at: float, span: float, entry: str) -> None:
         """Read keys that are written often, with R=1."""
-        rng = self._rng
+        rng = self.rng
         for _ in range(ALONE_READS):
             bucket, key = rng.choice(("plain", "strict", "fast", "wide")), rng.choice(OFTEN)
-            self._do(at + rng.uniform(0.0, span), "get", entry, bucket, key, 0, False, r="1")
+            self._do(at + rng.uniform(0.0, span), "get", entry, bucket, key, options={"r": "1"})
 
-    def late(self, at: float, rest: Sequence[str], names: Sequence[str]) -> None:
+    def late(self, at: float, rest: Sequence[str]) -> None:
         """Create, replace and delete keys while some nodes are cut off until the end."""
-        rng = self._rng
+        rng = self.rng
         for number in range(LATE_WRITES):
             bucket, key = rng.choice(("plain", "plain", "wide")), f"{KNOWN}late{number}"
             then, kind = at + rng.uniform(1.0, 8.0), "create"
             if number % 2:
-                self.write(at - rng.uniform(2.0, 8.0), rng.choice(names), bucket, key)
+                self.write(at - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
                 kind = rng.choice(("update", "delete"))
             self.write(then, rng.choice(rest), bucket, key, kind)
 
-    def moves(self, at: float, names: Sequence[str]) -> None:
+    def moves(self, at: float) -> None:
         """Write and read keys of a strict bucket while the ring changes."""
-        rng = self._rng
+        rng = self.rng
         for number in range(MOVES):
             key = f"{KNOWN}moves{rng.randrange(MOVING_KEYS)}"
-            then, entry = at + rng.uniform(0.0, MOVES_S), rng.choice(names)
+            then, entry = at + rng.uniform(0.0, MOVES_S), rng.choice(self.names)
             if number % 3:
                 kind = rng.choice(("create", "update", "update", "delete"))
                 self.write(then, entry, "strict", key, kind)
             else:
-                self._do(then, "get", entry, "strict", key, 0, False)
+                self._do(then, "get", entry, "strict", key)
 
     def apart(self, fault: PlannedFault, end: float, rest: Sequence[str]) -> None:
         """Write keys while some nodes are cut off. Read them through these nodes afterwards."""
-        rng = self._rng
+        rng = self.rng
         for number in range(APART_WRITES):
             key = f"{APART_KEYS}{number}"
             at = fault.at + rng.uniform(0.3, 0.9) * fault.seconds
             self.write(at, rng.choice(rest), "strict", key)
             for entry in fault.targets:
-                self._do(end + rng.uniform(4.0, 17.0), "get", entry, "strict", key, 0, False)
+                self._do(end + rng.uniform(4.0, 17.0), "get", entry, "strict", key)
 
 
 def _keys(rng: Random, bucket: str) -> list[str]:
@@ -316,84 +294,57 @@ def _keys(rng: Random, bucket: str) -> list[str]:
     ]
 
 
-class _Drawing:
-    def __init__(self, rng: Random, names: Sequence[str], clients: int, members: int) -> None:
-        self._rng = rng
-        self._names = names
-        self._members = members
-        self._clients = clients
-        self._number = 0
-        self._kinds = list(accumulate(WEIGHTS.values()))
-        self._shares = list(accumulate(SHARES.values()))
+class _Drawing(Script):
+    """The usual operations. `members` is the least number of nodes in the ring."""
 
-    def operation(self, at: float, keys: dict[str, list[str]]) -> Operation:
-        """Return a random operation."""
-        rng = self._rng
-        kind = rng.choices(KINDS, cum_weights=self._kinds)[0]
+    def __init__(self, rng: Random, names: Sequence[str], clients: int, members: int) -> None:
+        super().__init__(rng, names, clients)
+        self._members = members
+
+    def operation(self, at: float, keys: dict[str, list[str]]) -> None:
+        """Add a random operation."""
+        rng = self.rng
+        kind = rng.choices(KINDS, list(WEIGHTS.values()))[0]
         if kind.startswith("bucket_"):
-            return self._make(at, kind, rng.choice(CHURN))
-        bucket = rng.choices(list(SHARES), cum_weights=self._shares)[0]
+            self._make(at, kind, rng.choice(CHURN))
+            return
+        bucket = rng.choices(list(SHARES), list(SHARES.values()))[0]
         of = keys[bucket]
         key = rng.choice(of[:HOT]) if rng.random() < HOT_SHARE else rng.choice(of)
         seen = kind in ("put", "delete", "update", "erase") and (
             is_known(key) or rng.random() < 0.4
         )
         size = self._size(key) if kind in SIZED else 0
-        return self._make(at, kind, bucket, key, seen, size, self._options(kind, bucket))
+        options = self._options(kind, bucket)
+        self._make(at, kind, bucket, key=key, seen=seen, size=size, options=options)
 
-    def again(self, number: int, seconds: float) -> list[Operation]:
-        """Return operations that create a key, delete it with its context, and create it again."""
-        rng, made = self._rng, []
-        bucket = ("plain", "strict", "fast", "wide")[number % 4]
-        at = rng.uniform(0.0, 2.0)
+    def again(self, number: int, seconds: float) -> None:
+        """Add operations that create a key, delete it with its context, and create it again."""
+        bucket, at = ("plain", "strict", "fast", "wide")[number % 4], self.rng.uniform(0.0, 2.0)
         while at < seconds:
             for kind, seen in (("create", False), ("delete", True)):
-                made.append(self._make(at, kind, bucket, f"{KNOWN}again{number}", seen, 40))
-                at += rng.uniform(0.05, 3.0)
-        return [operation for operation in made if operation.at < seconds]
+                self._make(at, kind, bucket, key=f"{KNOWN}again{number}", seen=seen, size=40)
+                at += self.rng.uniform(0.05, 3.0)
 
-    def twins(self, at: float) -> list[Operation]:
-        """Return writes of two large objects that share a chunk, and the delete of one of them.
+    def twins(self, at: float) -> None:
+        """Add writes of two large objects that share a chunk, and the delete of one of them.
 
         Between them is a damaged write that must fail. The other object must keep its chunk.
         """
-        rng = self._rng
+        rng = self.rng
         bucket = rng.choice(("plain", "strict", "fast", "wide"))
         kinds = (("create", 0), ("create", 1), ("spoilt", rng.randrange(2)), ("delete", 0))
-        made = []
         for kind, twin in kinds:
             size = rng.randint(*TWINS) if kind in SIZED else 0
-            key = f"{KNOWN}twin{twin}"
-            made.append(self._make(at, kind, bucket, key, kind == "delete", size))
+            self._make(at, kind, bucket, key=f"{KNOWN}twin{twin}", seen=kind == "delete", size=size)
             at += rng.uniform(1.0, 4.0)
-        return made
 
-    def _make(
-        self,
-        at: float,
-        kind: str,
-        bucket: str,
-        key: str = "",
-        seen: bool = False,
-        size: int = 0,
-        options: dict[str, str] | None = None,
-    ) -> Operation:
-        self._number += 1
-        return Operation(
-            number=self._number,
-            at=at,
-            client=self._rng.randrange(self._clients),
-            kind=kind,
-            entry=self._rng.choice(self._names),
-            bucket=bucket,
-            key=key,
-            seen=seen,
-            size=size,
-            options=options or {},
-        )
+    def _make(self, at: float, kind: str, bucket: str, **more: Any) -> None:
+        client, entry = self.any_client(), self.rng.choice(self.names)
+        self.add(at, kind, client=client, entry=entry, bucket=bucket, **more)
 
     def _size(self, key: str) -> int:
-        rng, die = self._rng, self._rng.random()
+        rng, die = self.rng, self.rng.random()
         cold = key.endswith(COLD_KEYS)
         if die < (0.01 if cold else 0.002):
             return rng.randint(*CHUNKS)
@@ -404,7 +355,7 @@ class _Drawing:
         return rng.choice(EDGES) if die > 0.995 else rng.randint(*SMALL)
 
     def _options(self, kind: str, bucket: str) -> dict[str, str]:
-        rng = self._rng
+        rng = self.rng
         if kind not in ("put", "delete", "get", "head", "range", "list"):
             return {}
         if rng.random() >= OPTIONS_SHARE:

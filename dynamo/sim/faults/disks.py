@@ -8,7 +8,7 @@ replica has recovered.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -19,12 +19,14 @@ from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
 from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
 from dynamo.sim.faults.processes import Processes
+from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
+from dynamo.sim.world.memory_tables import StoreView
 from dynamo.sim.world.plan import PlannedFault
 
 if TYPE_CHECKING:
-    from dynamo.sim.world.disk import DiskView, SimulatedDrive
+    from dynamo.sim.world.disk import SimulatedDrive
     from dynamo.sim.world.world import Host, World
 
 DISK_KINDS = {
@@ -48,24 +50,14 @@ DAMAGED_PART = 0.4
 class Disks:
     """The injector for faults of disks.
 
-    The callbacks `settled`, `spoiled` and `lags` are the oracle's
-    (`dynamo.sim.faults.faults.Watched`). Records that `lags` are corrupted first. Some owner has
-    not got all of such a record, so a repair that asks too few owners loses data.
+    Records that lag (`Watched.lags`) are corrupted first. Some owner has not got all of such a
+    record, so a repair that asks too few owners loses data.
     """
 
-    def __init__(
-        self,
-        world: World,
-        processes: Processes,
-        settled: Callable[[], bool],
-        spoiled: Callable[[str, bool], None],
-        lags: Callable[[bytes], bool],
-    ) -> None:
+    def __init__(self, world: World, processes: Processes, oracle: Watched) -> None:
         self._world = world
         self._processes = processes
-        self._settled = settled
-        self._tell = spoiled
-        self._lags = lags
+        self._oracle = oracle
         self._spoiled = ""
         """The node whose disk lost data last."""
         self._rng = Random(f"{world.seed}:flips")
@@ -86,7 +78,7 @@ class Disks:
         if fault.kind == "wipe":
             self._processes.take_down(number, host.name, "kill")
             self._lose(host, fault)
-            self._tell(host.name, False)
+            self._oracle.spoiled(host.name)
         elif fault.kind == "roll_back":
             self._processes.take_down(number, host.name, "kill")
             self._snapshots[number] = host.drive.snapshot()
@@ -96,7 +88,6 @@ class Disks:
         return ""
 
     def end(self, number: int) -> None:
-        """End a fault."""
         fault = self._on.pop(number, None)
         if fault is None:
             return
@@ -110,7 +101,7 @@ class Disks:
 
     def may_spoil(self, name: str) -> bool:
         """Return True if this node's disk may lose data now, and remember the node if so."""
-        if self._spoiled not in ("", name) and not self._settled():
+        if self._spoiled not in ("", name) and not self._oracle.settled():
             return False
         self._spoiled = name
         return True
@@ -127,34 +118,31 @@ class Disks:
 
     def _flip(self, host: Host, kind: str) -> str:
         """Flip a bit in data that another running node could restore. Return why not, or ""."""
-        # Nodes that are down do not count. They may have left the ring for good.
-        hosts = [other for other in self._world.hosts.values() if other is not host]
-        others = [other.drive for other in hosts if other.node is not None]
+        others = self._other_drives(host)
         if kind == "chunk_flip":
-            held = {drive: _held_chunks(drive.durable()) for drive in others}
+            held = {drive: _held_chunks(drive.view()) for drive in others}
 
             def is_spare(digest: bytes) -> bool:
                 return _whole_elsewhere(digest, [d for d in others if digest not in held[d]])
 
             where = host.drive.flip_chunk(self._rng, is_spare)
         else:
-            pictures = [drive.durable() for drive in others]
-
-            def told(table: str, row: bytes, value: bytes) -> bool:
-                return _told_elsewhere(table, row, value, pictures)
-
-            where = host.drive.flip_record(self._rng, told, self._lags)
+            is_copied = partial(_told_elsewhere, others=[drive.view() for drive in others])
+            where = host.drive.flip_record(self._rng, is_copied, self._oracle.lags)
         if where is None:
             return "no data on this disk has a copy elsewhere"
-        self._tell(host.name, True)
+        self._oracle.spoiled(host.name, knowing=True)
         self._world.trace.add(host.name, f"disk: {where} flips")
         return ""
+
+    def _other_drives(self, host: Host) -> list[SimulatedDrive]:
+        """Return the drives of the other nodes. One that is down may have left for good."""
+        return [h.drive for h in self._world.hosts.values() if h is not host and h.node is not None]
 
     def _lose(self, host: Host, fault: PlannedFault) -> None:
         if 0.5 < fault.amount < 1:
             copies = host.config.replication.n
-            hosts = self._world.hosts.values()
-            others = [h.drive.durable() for h in hosts if h is not host and h.node is not None]
+            others = [drive.view() for drive in self._other_drives(host)]
             host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, copies, others))
         else:
             host.drive.wipe()
@@ -163,7 +151,7 @@ class Disks:
         if host.node is not None:
             self._world.kill(host.name)
         host.drive.roll_back(self._snapshots.pop(number))
-        self._tell(host.name, False)
+        self._oracle.spoiled(host.name)
         self._processes.rise(host.name)
 
     def _follow(self, host: Host) -> None:
@@ -179,7 +167,7 @@ class Disks:
 
 
 def _rebuilt(
-    before: DriveSnapshot, rng: Random, copies: int, others: list[DiskView]
+    before: DriveSnapshot, rng: Random, copies: int, others: list[StoreView]
 ) -> DriveSnapshot:
     """Return a member's data directory after some tables have lost a range of their rows.
 
@@ -206,11 +194,11 @@ def _rebuilt(
     return DriveSnapshot(engine.tables, before.chunks, engine.number())
 
 
-def _is_last_copy(table: str, row: bytes, others: list[DiskView]) -> bool:
+def _is_last_copy(table: str, row: bytes, others: list[StoreView]) -> bool:
     return table in ("records", "bodies") and all(other.get(table, row) is None for other in others)
 
 
-def _held_chunks(view: DiskView) -> set[bytes]:
+def _held_chunks(view: StoreView) -> set[bytes]:
     """Return the chunks that a node keeps for other owners. It deletes them after the handoff."""
     held = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
     return {digest for kept in held for digest in kept.record.chunk_digests()}
@@ -223,13 +211,13 @@ def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
     """
     for drive in others:
         data = drive.chunks_durable.get(digest)
-        referred = drive.durable().get("refs", digest) is not None
+        referred = drive.view().get("refs", digest) is not None
         if referred and data is not None and digest_of(data) == digest:
             return True
     return False
 
 
-def _told_elsewhere(table: str, row: bytes, value: bytes, others: list[DiskView]) -> bool:
+def _told_elsewhere(table: str, row: bytes, value: bytes, others: list[StoreView]) -> bool:
     """Return True if another owner has the same record on its disk."""
     kept = record_rows.decode(table, row, value)
     if kept.is_corrupt:

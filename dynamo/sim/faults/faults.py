@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import count
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -22,19 +22,16 @@ from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
 from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
-from dynamo.sim.world.plan import LASTING_S, PlannedFault
+from dynamo.sim.faults.watched import Watched
+from dynamo.sim.world.plan import LASTING_S, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:
-    from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.disk import SimulatedDrive
     from dynamo.sim.world.world import World
 
 FAILURES: dict[str, str] = {**LINK_KINDS, **PROCESS_KINDS, **DISK_KINDS}
 KINDS: dict[str, str] = {**FAILURES, **RING_KINDS}
 """Every kind of fault, with a sentence that explains it."""
-
-NOT_YET: dict[str, str] = {}
-"""Kinds that are never drawn, because the nodes cannot repair their damage yet."""
 
 STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
 """Kinds that are not drawn here, because they need matching requests of clients. The module
@@ -82,8 +79,7 @@ def draw(
 
     The faults that damage disks all hit the same node, so that no data is lost on every replica.
     """
-    left_out = {*NOT_YET, *STAGED}
-    kinds = [kind for kind in kinds if kind not in left_out and rng.random() < 0.5]
+    kinds = [kind for kind in kinds if kind not in STAGED and rng.random() < 0.5]
     if not kinds:
         return ()
     rng.shuffle(kinds)
@@ -163,7 +159,7 @@ def draw_last(
     count = max(1, (len(names) - 1) // 2) if kind == "partition" else 1
     kind = "partition" if kind == "isolate" else kind
     targets = tuple(rng.sample(list(names), count))
-    return (PlannedFault(at=round(at, 3), kind=kind, targets=targets, seconds=LASTING_S),)
+    return (rounded_fault(at, kind, targets, LASTING_S),)
 
 
 def draw_around_flips(
@@ -183,30 +179,18 @@ def draw_around_flips(
             continue
         others = [name for name in names if name != fault.targets[0]]
         rng.shuffle(others)
-        first, then = (others[0], others[1]), (others[2], others[3])
-        at = fault.at - APART_S
-        made += [
-            PlannedFault(at=round(at, 3), kind="partition", targets=first, seconds=APART_S - 0.3),
-            PlannedFault(
-                at=round(fault.at - 0.35, 3), kind="partition", targets=then, seconds=THEN_S
-            ),
-        ]
+        made.append(rounded_fault(fault.at - APART_S, "partition", others[:2], APART_S - 0.3))
+        made.append(rounded_fault(fault.at - 0.35, "partition", others[2:], THEN_S))
         made += [attrs.evolve(fault, at=round(fault.at + 0.01 * n, 3)) for n in (1, 2)]
     return tuple(made)
 
 
 def _fault(rng: Random, kind: str, at: float, names: Sequence[str], frail: str) -> PlannedFault:
-    seconds = 0.0 if kind in ONCE else _between(rng, SECONDS_MIN, SECONDS_MAX)
-    amount = _between(rng, *_AMOUNTS[kind]) if kind in _AMOUNTS else rng.random()
+    seconds = 0.0 if kind in ONCE else between(rng, SECONDS_MIN, SECONDS_MAX)
+    amount = between(rng, *_AMOUNTS[kind]) if kind in _AMOUNTS else rng.random()
     if kind in ("clock_jump", "clock_drift") and rng.random() < 0.5:
         amount = -amount
-    return PlannedFault(
-        at=round(at, 3),
-        kind=kind,
-        targets=_targets(rng, kind, names, frail),
-        seconds=round(seconds, 3),
-        amount=round(amount, 6),
-    )
+    return rounded_fault(at, kind, _targets(rng, kind, names, frail), seconds, amount)
 
 
 def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[str, ...]:
@@ -228,45 +212,13 @@ def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[
     return tuple(rng.sample(list(names), count))
 
 
-def _between(rng: Random, least: float, most: float) -> float:
+def between(rng: Random, least: float, most: float) -> float:
     """Draw a number whose logarithm is evenly distributed."""
     return float(least * (most / least) ** rng.random())
 
 
 def _is_minority(some: Iterable[str], everybody: Iterable[str]) -> bool:
     return 2 * len(hosts_of(some)) < len(hosts_of(everybody))
-
-
-class Watched(Protocol):
-    """The oracle, which knows the true state of the cluster, as far as faults use it."""
-
-    def settled(self) -> bool:
-        """Return True if every replica has all the data that it should have."""
-        ...
-
-    def spoiled(self, name: str, knowing: bool = False) -> None:
-        """Report a disk that lost data. `knowing`: the node can tell this by checksums."""
-        ...
-
-    def lags(self, row: bytes) -> bool:
-        """Return True if some owner has missed a part of this record."""
-        ...
-
-    def layout(self) -> Layout:
-        """Return the newest layout that was decided."""
-        ...
-
-    def joins(self, name: str) -> None:
-        """Report a node that is about to join."""
-        ...
-
-    def goes(self, name: str) -> None:
-        """Report a node that is in no ring, and will not join any more."""
-        ...
-
-    def serves(self, text: str) -> None:
-        """Report a node that serves although it must not, in a sentence."""
-        ...
 
 
 class Faults:
@@ -276,22 +228,10 @@ class Faults:
         self._world = world
         self._links = Links(world)
         self._processes = Processes(world, self._look)
-        self._disks = Disks(world, self._processes, oracle.settled, oracle.spoiled, oracle.lags)
-        self._rings = Rings(
-            world,
-            self._processes,
-            layout=oracle.layout,
-            joins=oracle.joins,
-            spoiled=oracle.spoiled,
-            may_spoil=self._disks.may_spoil,
-            links_well=self._are_links_well,
-            wrong=oracle.serves,
-        )
+        self._disks = Disks(world, self._processes, oracle)
+        self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_well)
         if len(world.names) > len(world.counts):
-            supervisor = SimulatedSupervisor(
-                world, self._processes, oracle.layout, oracle.joins, oracle.goes
-            )
-            world.schedule.callLater(0.0, supervisor.look)
+            world.schedule.callLater(0.0, SimulatedSupervisor(world, self._processes, oracle).look)
         self._active: dict[int, PlannedFault] = {}
         """The faults in progress, by number."""
         self._numbers = count()

@@ -7,7 +7,7 @@ During the run a `SimulatedSupervisor` starts and ends the further processes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -18,10 +18,10 @@ from dynamo.kernel.storage.state.layout_store import OUT_ROW
 from dynamo.sim.faults.network import FIREWALLS
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.world.plan import Operation, Plan, PlannedFault
+from dynamo.sim.faults.watched import Watched
+from dynamo.sim.world.plan import Operation, Plan, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:
-    from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.world import World
 
 COUNTS = (1, 1, 2, 2, 2, 3)
@@ -62,13 +62,9 @@ class _Drawing:
         rng, made = self.rng, []
         kinds = ["kill"] * rng.randint(0, 2) + ["recount"] * rng.randint(1, 4)
         for kind in kinds:
-            fault = PlannedFault(
-                at=round(rng.uniform(1.0, self.plan.seconds * 0.9), 3),
-                kind=kind,
-                targets=(rng.choice(hosts),),
-                seconds=round(rng.uniform(0.5, 4.0), 3),
-                amount=rng.randint(1, max(COUNTS)),
-            )
+            at, host = rng.uniform(1.0, self.plan.seconds * 0.9), rng.choice(hosts)
+            lasts, count = rng.uniform(0.5, 4.0), rng.randint(1, max(COUNTS))
+            fault = rounded_fault(at, kind, [host], lasts, count)
             made.append(fault)
             if kind == "recount" and rng.random() < 0.4:
                 # The operator changes the number again before the ring has followed.
@@ -107,16 +103,11 @@ class _Drawing:
 @attrs.define(eq=False)
 class SimulatedSupervisor:
     """Starts the further processes that a host is configured for, and ends those of a host that is
-    out of the ring.
-
-    `layout`, `joins` and `goes` are explained in `dynamo.sim.faults.faults.Watched`.
-    """
+    out of the ring."""
 
     world: World
     processes: Processes
-    layout: Callable[[], Layout]
-    joins: Callable[[str], None]
-    goes: Callable[[str], None]
+    oracle: Watched
 
     def look(self) -> None:
         """Take one step for each further process, and go on doing so."""
@@ -137,11 +128,11 @@ class SimulatedSupervisor:
 
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:
         """Forget a process that has ended, is in no ring, and will not join with its disk."""
-        is_used_up = self.world.hosts[name].drive.written().get("meta", OUT_ROW) is not None
-        if not self.layout().knows(name) and (is_used_up or not is_wanted):
-            self.goes(name)
+        is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
+        if not self.oracle.layout().knows(name) and (is_used_up or not is_wanted):
+            self.oracle.goes(name)
 
     def _start_empty(self, name: str, weight: float) -> None:
         self.world.admit(name, weight)
-        self.joins(name)
+        self.oracle.joins(name)
         self.processes.rise(name)

@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.error import ConnectionLost
 
-from dynamo.sim.world.network import Link, Machine
+from dynamo.sim.world.network import Link
 from dynamo.sim.world.plan import PlannedFault
 
 if TYPE_CHECKING:
     from dynamo.sim.world.world import World
 
-FOREVER = float("inf")
 
 LINK_KINDS = {
     "loss": "The share `amount` of the datagrams is lost.",
@@ -66,10 +65,8 @@ class Links:
         """Begin a fault. Return "", or the reason why it has no effect."""
         if not any(self._world.hosts[name].node for name in fault.targets):
             return f"{', '.join(fault.targets)} down"
-        if fault.kind == "reset":
-            return self._reset(*self._pair(fault))
-        if fault.kind == "half_open":
-            return self._half_open(*self._pair(fault))
+        if fault.kind in ("reset", "half_open"):
+            return self._break(fault)
         paths = self._paths(fault)
         for path in paths:
             self._own.setdefault(path, (path.latency, path.jitter, path.bandwidth))
@@ -80,20 +77,15 @@ class Links:
         return "" if paths else "no such path"
 
     def end(self, number: int) -> None:
-        """End a fault."""
         for path, faults in self._on.items():
             if faults.pop(number, None) is not None:
                 self._follow(path)
 
     def _follow(self, path: Link) -> None:
         """Compute the state of a path from its normal values and its active faults."""
-        blocked = path.cut or path.stalled_until == FOREVER
+        was_blocked = path.cut or path.stalled or path.firewall
         path.latency, path.jitter, path.bandwidth = self._own[path]
-        kinds, was_closed = {fault.kind for fault in self._on[path].values()}, bool(path.firewall)
-        path.firewall = "refuse" if "port_refuses" in kinds else ""
-        if not kinds.isdisjoint(("port_closed", "calls_blocked")):
-            path.firewall = "drop"
-        arriving, path.twice, cut, stalled, holding = 1.0, 0.0, False, False, False
+        arriving, path.twice = 1.0, 0.0
         for fault in self._on[path].values():
             if fault.kind == "loss":
                 arriving *= 1.0 - fault.amount
@@ -104,23 +96,19 @@ class Links:
                 path.jitter += fault.amount
             elif fault.kind == "bandwidth":
                 path.bandwidth = min(path.bandwidth, fault.amount)
-            cut = cut or fault.kind in CUTTING
-            stalled = stalled or fault.kind in ("stream_stall", "hold")
-            holding = holding or fault.kind == "hold"
+        kinds = {fault.kind for fault in self._on[path].values()}
+        path.firewall = "refuse" if "port_refuses" in kinds else ""
+        if kinds & {"port_closed", "calls_blocked"}:
+            path.firewall = "drop"
         path.loss = 1.0 if "udp_closed" in kinds else 1.0 - arriving
-        path.cut = cut
-        path.stalled_until = FOREVER if stalled else 0.0
-        path.holding = holding
-        if not holding and not cut:
+        path.cut, path.holding = bool(kinds & CUTTING), "hold" in kinds
+        path.stalled = path.holding or "stream_stall" in kinds
+        if not path.holding and not path.cut:
             self._world.network.let_go(path)
-        if (blocked or was_closed) and not cut and not stalled:
+        if was_blocked and not path.cut and not path.stalled:
             self._world.network.open(path)
 
     # Targets.
-
-    def _pair(self, fault: PlannedFault) -> tuple[Machine, Machine]:
-        here, there = fault.targets
-        return self._world.hosts[here].machine, self._world.hosts[there].machine
 
     def _paths(self, fault: PlannedFault) -> list[Link]:
         """Return the paths that a fault affects. Each path has one direction."""
@@ -132,13 +120,11 @@ class Links:
         if fault.kind in FIREWALLS:
             return network.paths(rest, ips)
         if fault.kind in ("partition", "bridge"):
-            group = ips[1:] if fault.kind == "bridge" else ips
-            return network.paths(group, rest) + network.paths(rest, group)
+            return network.paths_both_ways(ips[1:] if fault.kind == "bridge" else ips, rest)
         if fault.kind == "client_cut":
             return self._to_client(ips[0], fault.amount)
         if len(ips) == 1:
-            everyone = list(network.machines)
-            return network.paths(ips, everyone) + network.paths(everyone, ips)
+            return network.paths_both_ways(ips, list(network.machines))
         return network.paths(ips, ips)
 
     def _to_client(self, node: str, amount: float) -> list[Link]:
@@ -153,12 +139,15 @@ class Links:
 
     # Connections.
 
-    def _reset(self, here: Machine, there: Machine) -> str:
+    def _break(self, fault: PlannedFault) -> str:
+        """Break the connections between two nodes. Only a "reset" tells the second one."""
         network = self._world.network
-        ends = network.between(here, there) + network.between(there, here)
+        here, there = (self._world.hosts[name].machine for name in fault.targets)
+        ends = network.between(here, there)
+        if fault.kind == "reset":
+            ends += network.between(there, here)
         for end in ends:
-            if end.out is not None:
-                end.out.drop()
+            end.out.drop()
             end.lost(ConnectionLost())
         return "" if ends else "no connections"
 
@@ -169,12 +158,3 @@ class Links:
             for end in network.between(other.machine, hosts[name].machine):
                 if not end.is_server:
                     end.lost(ConnectionLost())
-
-    def _half_open(self, here: Machine, there: Machine) -> str:
-        """Break the connections of `here` to `there`, without telling `there`."""
-        ends = self._world.network.between(here, there)
-        for end in ends:
-            if end.out is not None:
-                end.out.drop()
-            end.lost(ConnectionLost())
-        return "" if ends else "no connections"

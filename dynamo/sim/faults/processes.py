@@ -111,7 +111,6 @@ class Processes:
             self._world.cut_power(name)
 
     def end(self, number: int) -> None:
-        """End a fault."""
         fault = self._on.pop(number, None)
         if fault is not None:
             for name in fault.targets:

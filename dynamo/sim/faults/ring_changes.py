@@ -18,7 +18,9 @@ import msgspec
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
+from dynamo.sim.faults.disks import Disks
 from dynamo.sim.faults.processes import RESTART_S, Processes
+from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
 
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
     from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.world import Host, World
 
-API_PORT = 8001
 RING_KINDS = {
     "join": "A machine outside the cluster starts an empty node.",
     "rejoin": "A node joins, loses power `amount` seconds later, and comes back.",
@@ -78,31 +79,19 @@ class _Change:
 class Rings:
     """The operator who changes the ring, and who checks that removed nodes do not serve.
 
-    `layout`, `joins`, `spoiled` and `wrong` are callbacks of the oracle, explained in
-    `dynamo.sim.faults.faults.Watched` (`wrong` is its `serves`). `may_spoil(name)` returns True if
-    that node may lose its disk now. `links_well()` returns True if the network has no faults.
+    `links_well()` returns True if the network has no faults.
     """
 
     def __init__(
         self,
         world: World,
         processes: Processes,
-        *,
-        layout: Callable[[], Layout],
-        joins: Callable[[str], None],
-        spoiled: Callable[[str], None],
-        may_spoil: Callable[[str], bool],
+        disks: Disks,
+        oracle: Watched,
         links_well: Callable[[], bool],
-        wrong: Callable[[str], None],
     ) -> None:
-        self._world = world
-        self._processes = processes
-        self._layout = layout
-        self._joins = joins
-        self._spoiled = spoiled
-        self._may_spoil = may_spoil
-        self._links_well = links_well
-        self._wrong = wrong
+        self._world, self._processes, self._disks = world, processes, disks
+        self._oracle, self._links_well = oracle, links_well
         self._on: dict[int, _Change] = {}
         self._caller: HttpClient | None = None
 
@@ -110,7 +99,7 @@ class Rings:
         """Begin a change. Return "", or the reason why it has no effect."""
         if not self._world.changing:
             return "the ring does not change in this run"
-        change = _Change(fault, self._layout().version)
+        change = _Change(fault, self._oracle.layout().version)
         begin = self._come if fault.kind in COMING else self._take
         why_not = begin(number, change)
         if not why_not:
@@ -142,7 +131,7 @@ class Rings:
             return f"{', '.join(fault.targets)} are in the cluster already"
         for name in found:
             world.admit(name)
-            self._joins(name)
+            self._oracle.joins(name)
             self._processes.rise(name)
         if fault.kind == "rejoin":
             world.schedule.callLater(fault.amount, self._crash, number, found[0])
@@ -168,7 +157,7 @@ class Rings:
     def _take(self, number: int, change: _Change) -> str:
         fault = change.fault
         name = fault.targets[0]
-        world, layout = self._world, self._layout()
+        world, layout = self._world, self._oracle.layout()
         members = world.present_of(name)
         free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
         staying = [
@@ -180,7 +169,7 @@ class Rings:
             return "too few members would stay"
         if fault.kind == "remove" and not self._are_most_there(layout, name):
             return "too few members are up"
-        if fault.kind in ("remove", "replace") and not self._may_spoil(name):
+        if fault.kind in ("remove", "replace") and not self._disks.may_spoil(name):
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
             for member in members:
@@ -279,7 +268,7 @@ class Rings:
     def _empty(self, name: str) -> None:
         for member in dict.fromkeys((name, *self._world.present_of(name))):
             self._world.hosts[member].drive.wipe()
-            self._spoiled(member)
+            self._oracle.spoiled(member)
 
     # Checks of a removed node that comes back with its old disk.
 
@@ -305,7 +294,9 @@ class Rings:
 
     def _must_not_start(self, host: Host) -> None:
         if not host.drive.is_open and self._world.start(host.name):
-            self._wrong(f"{host.name} was told that it is not in the ring, and starts nevertheless")
+            self._oracle.serves(
+                f"{host.name} was told that it is not in the ring, and starts nevertheless"
+            )
             self._world.kill(host.name)
 
     def _must_not_serve(self, change: _Change, host: Host) -> None:
@@ -315,7 +306,7 @@ class Rings:
             change.asking = False
             well_still = well and self._links_well() and host.starts == starts
             if well_still and answer.status and answer.status < 500:
-                self._wrong(
+                self._oracle.serves(
                     f"{host.name} was removed, came back with its old disk, and answers "
                     f"{answer.status} to a listing"
                 )
@@ -333,7 +324,7 @@ class Rings:
         told = set(change.hints) - set(_hints(host))
         if told and change.back_since is not None and host.name in self._world.absent:
             change.hints = ()
-            self._wrong(
+            self._oracle.serves(
                 f"{host.name} was removed, came back with its old disk, and handed over "
                 f"{len(told)} of its hints"
             )
@@ -344,12 +335,8 @@ class Rings:
         self, name: str, path: bytes, told: dict[str, Any], then: Callable[[Response], None]
     ) -> None:
         def answered(answer: Response) -> None:
-            why = (
-                answer.body.decode("utf-8", "replace")[:200]
-                if answer.status not in ACCEPTED
-                else ""
-            )
-            said = f"{answer.failed or answer.status} {why}"
+            why = b"" if answer.status in ACCEPTED else answer.body
+            said = f"{answer.failed or answer.status} {why.decode('utf-8', 'replace')[:200]}"
             self._world.trace.add("operator", f"{path.decode()} {told} at {name}: {said}")
             then(answer)
 
@@ -358,12 +345,10 @@ class Rings:
     def _send(self, name: str, request: bytes, then: Callable[[Response], None]) -> None:
         if self._caller is None:
             self._caller = HttpClient(Reactor(self._world.client_machine("operator", 200)))
-        place = (self._world.hosts[name].machine.ip, API_PORT)
-        asked = self._caller.ask(place, request, seconds=ASK_S)
-        asked.addCallback(then)
-        asked.addErrback(lambda f: self._world.schedule.callLater(0.0, f.raiseException))
+        asked = self._caller.ask(self._world.address(name), request, seconds=ASK_S)
+        self._world.schedule.spawn(asked.addCallback(then))
 
 
 def _hints(host: Host) -> tuple[bytes, ...]:
     """Return the keys of all hints on a node's disk."""
-    return tuple([row for row, _ in host.drive.written().scan("hints", b"")])
+    return tuple(host.drive.view().keys("hints", b""))

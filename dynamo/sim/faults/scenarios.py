@@ -11,15 +11,14 @@ run, with random variations.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
-
-import attrs
+from typing import Any
 
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import KNOWN, SMALL
 from dynamo.sim.faults.ring_changes import STAYING_MIN
-from dynamo.sim.world.plan import Operation, PlannedFault
+from dynamo.sim.world.plan import Script, rounded_fault
 
 RETURNING_SHARE = 0.25
 """The share of the scenario "returning" among runs whose ring does not change."""
@@ -66,17 +65,6 @@ def situation(seed: int, changes: bool) -> str:
     return staged or rng.choices(("", *SHARES), (1.0 - sum(SHARES.values()), *SHARES.values()))[0]
 
 
-@attrs.frozen
-class Scenarios:
-    """The plan of a run with a scenario."""
-
-    faults: tuple[PlannedFault, ...]
-    """The faults in the order of their begin."""
-
-    operations: tuple[Operation, ...]
-    """The requests of clients that belong to the faults."""
-
-
 def draw(
     rng: Random,
     what: str,
@@ -86,32 +74,20 @@ def draw(
     clients: int,
     seconds: float,
     links: bool,
-) -> Scenarios | None:
-    """Draw the scenario `what`, a key of `SITUATIONS`. Return None if it is "".
+) -> Script:
+    """Draw the scenario `what`, a key of `SITUATIONS`. Its faults are in the order of their begin.
 
     `founders` is the number of nodes that are in the ring from the start, or 0 for all. If `links`,
     draw no faults in which a node ends before it has handed its data over. Operations are numbered
     from 0.
     """
-    if not what:
-        return None
     stage = _Stage(rng, list(names), founders or len(names), clients, seconds, links)
-    scenes: dict[str, Callable[[], None]] = {
-        "absent": stage.absent,
-        "follower": stage.follower,
-        "rivals": stage.rivals,
-        "orphans": stage.orphans,
-        "stalled": stage.stalled,
-        "returning": stage.returning,
-    }
-    scenes[what]()
-    return Scenarios(
-        tuple(sorted((f for f in stage.faults if f.at < seconds), key=lambda fault: fault.at)),
-        tuple(stage.operations),
-    )
+    getattr(stage, what)()
+    stage.faults = sorted((f for f in stage.faults if f.at < seconds), key=lambda fault: fault.at)
+    return stage
 
 
-class _Stage:
+class _Stage(Script):
     """The plan while it is drawn. It has one method for each scenario."""
 
     def __init__(
@@ -123,21 +99,17 @@ class _Stage:
         seconds: float,
         links: bool,
     ) -> None:
-        self._rng = rng
-        self._names = names
+        super().__init__(rng, names, clients, first=0)
         self._inside, self._outside = names[:founders], names[founders:]
-        self._clients = clients
         self._seconds = seconds
         self._links = links
         self._round = 0
         """The number of repetitions of the scenario."""
-        self.faults: list[PlannedFault] = []
-        self.operations: list[Operation] = []
 
     # The scenarios, which `SITUATIONS` explains.
 
     def absent(self) -> None:
-        rng, at = self._rng, self._rng.uniform(2.0, 6.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         while at + LAST_S < self._seconds:
             who = rng.choice(self._inside)
             how = "partition" if self._links else rng.choice(("partition", "pause", "kill"))
@@ -154,7 +126,7 @@ class _Stage:
             self._round += 1
 
     def follower(self) -> None:
-        rng, at = self._rng, self._rng.uniform(2.0, 6.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds:
             who = rng.choice(self._inside)
             self._fault(at, "latency", (who,), 8.0, 0.15 * 5.0 ** rng.random())
@@ -165,7 +137,7 @@ class _Stage:
             self._round += 1
 
     def rivals(self) -> None:
-        rng, at = self._rng, self._rng.uniform(2.0, 6.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds:
             inside = rng.sample(self._inside, len(self._inside))
             half = inside[: len(inside) // 2]
@@ -177,7 +149,7 @@ class _Stage:
                 # The second change is proposed by a member that does not yet know that the first
                 # one was decided.
                 slow = 0.03 * 10.0 ** rng.random()
-                self._fault(at, "latency", tuple(self._names), 12.0, slow)
+                self._fault(at, "latency", tuple(self.names), 12.0, slow)
                 apart = 6.0 * slow
             for side, least in zip(sides, (0.0, apart / 3), strict=True):
                 then = at + 0.5 + max(least, rng.uniform(0.0, 1.0) * apart * (least > 0.0))
@@ -192,7 +164,7 @@ class _Stage:
         The node that holds the hints does not own these keys. It must deliver them to the new
         owners, either before the old owner leaves, or when it is back itself.
         """
-        rng, at = self._rng, self._rng.uniform(2.0, 4.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 4.0)
         # With more members, it is more likely that some are not affected when one leaves.
         self._change(at, self._inside, ("join",) if self._outside else ())
         at += 8.0
@@ -242,7 +214,7 @@ class _Stage:
         Its change may be decided, but it cannot announce it. The others only learn of it from the
         members that voted. Its writes use the old ring and arrive late.
         """
-        rng, at = self._rng, self._rng.uniform(2.0, 6.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds and len(self._inside) > STAYING_MIN:
             who, other = rng.sample(self._inside, 2)
             self._fault(at, "disk_stalled", (who,), rng.uniform(3.0, 4.5))
@@ -262,7 +234,7 @@ class _Stage:
             self._round += 1
 
     def returning(self) -> None:
-        rng, at = self._rng, self._rng.uniform(2.0, 6.0)
+        rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         count = rng.choice((1, 1, 2)) if len(self._inside) > 3 else 1
         away = rng.sample(self._inside, count)
         rest = [name for name in self._inside if name not in away]
@@ -280,7 +252,7 @@ class _Stage:
 
         Its disk stalls first, so it acknowledges them only when the others count it as down again.
         """
-        begins = at + self._rng.uniform(0.5, 2.5)
+        begins = at + self.rng.uniform(0.5, 2.5)
         ends = begins + 3.0
         self._fault(at - 0.3, "disk_stalled", (who,), ends + 0.1 - at + 0.3)
         self._fault(begins, "pause", (who,), 3.0)
@@ -299,7 +271,7 @@ class _Stage:
         self, at: float, among: Sequence[str], kinds: Sequence[str], most: int = 2
     ) -> list[str]:
         """Add a change of one of these kinds. Return the members that it takes out of the ring."""
-        rng = self._rng
+        rng = self.rng
         if not kinds or not among:
             return []
         kind = rng.choice(kinds)
@@ -319,15 +291,7 @@ class _Stage:
     def _fault(
         self, at: float, kind: str, targets: tuple[str, ...], seconds: float, amount: float = 0.0
     ) -> None:
-        self.faults.append(
-            PlannedFault(
-                at=round(max(at, 0.0), 3),
-                kind=kind,
-                targets=targets,
-                seconds=round(seconds, 3),
-                amount=round(amount, 6),
-            )
-        )
+        self.faults.append(rounded_fault(max(at, 0.0), kind, targets, seconds, amount))
 
     def _writes(
         self,
@@ -339,7 +303,7 @@ class _Stage:
         keys: int = KEYS,
     ) -> None:
         """Add writes of clients that have read the key before, and send its context."""
-        rng = self._rng
+        rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}{self._round}scene{rng.randrange(keys)}"
             kind = rng.choice(("create", "create", "update", "delete"))
@@ -347,7 +311,7 @@ class _Stage:
 
     def _outage(self, at: float, span: float, count: int, entries: Sequence[str]) -> None:
         """Add writes to the same few keys in every round, by clients that have not read them."""
-        rng = self._rng
+        rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}away{rng.randrange(KEYS)}"
             kind = rng.choice(("create", "create", "delete"))
@@ -355,32 +319,15 @@ class _Stage:
             self._do(then, kind, entry, ("single", "plain", "plain", "fast"), key)
 
     def _reads(self, at: float, span: float, count: int, entries: Sequence[str]) -> None:
-        rng = self._rng
+        rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}{self._round}scene{rng.randrange(KEYS)}"
-            self._do(at + rng.uniform(0.0, span), "get", rng.choice(entries), ALL, key, r="1")
+            then, entry = at + rng.uniform(0.0, span), rng.choice(entries)
+            self._do(then, "get", entry, ALL, key, options={"r": "1"})
 
     def _do(
-        self,
-        at: float,
-        kind: str,
-        entry: str,
-        buckets: Sequence[str],
-        key: str,
-        **options: str,
+        self, at: float, kind: str, entry: str, buckets: Sequence[str], key: str, **more: Any
     ) -> None:
-        rng = self._rng
-        self.operations.append(
-            Operation(
-                number=len(self.operations),
-                at=max(at, 0.0),
-                client=rng.randrange(self._clients),
-                kind=kind,
-                entry=entry,
-                bucket=rng.choice(buckets),
-                key=key,
-                seen=kind in ("update", "delete"),
-                size=0 if kind in ("delete", "get") else rng.randint(*SMALL),
-                options=options,
-            )
-        )
+        more |= {"client": self.any_client(), "bucket": self.rng.choice(buckets), "key": key}
+        size = 0 if kind in ("delete", "get") else self.rng.randint(*SMALL)
+        self.add(at, kind, entry=entry, seen=kind in ("update", "delete"), size=size, **more)

@@ -11,17 +11,17 @@ one of its ports, or another program fills its disk.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 from random import Random
 from typing import Any
-
-import attrs
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import BUCKETS, KNOWN, SMALL
+from dynamo.sim.faults.faults import between
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS
-from dynamo.sim.faults.scenarios import COPIES, ZONE, Scenarios
-from dynamo.sim.world.plan import Operation, PlannedFault
+from dynamo.sim.faults.scenarios import COPIES, ZONE
+from dynamo.sim.world.plan import Script, rounded_fault
 
 SHARE = 0.3
 """The share of runs that have sleeps."""
@@ -73,57 +73,41 @@ def draw(
     seconds: float,
     partitions: int,
     kinds: Sequence[str] = KINDS,
-) -> Scenarios:
-    """Draw the sleeps of a run on the members `names`, and what clients do meanwhile.
-
-    The operations are numbered from 1.
-    """
+    first: int = 1,
+) -> Script:
+    """Draw the sleeps of a run on the members `names`, and what clients do meanwhile."""
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
-    story = _Story(rng, list(names), clients, ring)
+    story = _Story(rng, names, clients, first, ring)
     at = rng.uniform(BEFORE_S, 0.4 * seconds)
     while at < seconds - LAST_S:
         lasts = _length(rng)
         story.sleep(at, lasts, kinds)
         at += lasts + rng.uniform(10.0, 40.0)
     # After `seconds`, the state of the cluster is checked, so nobody may write any more.
-    in_time = [operation for operation in story.operations if operation.at < seconds]
-    return Scenarios(tuple(story.faults), tuple(in_time))
-
-
-def numbered(operations: Sequence[Operation], first: int) -> list[Operation]:
-    """Return the operations with numbers that count from `first`."""
-    return [
-        attrs.evolve(o, number=o.number + first - 1, after=o.after and o.after + first - 1)
-        for o in operations
-    ]
+    story.operations = [operation for operation in story.operations if operation.at < seconds]
+    return story
 
 
 def _length(rng: Random) -> float:
     """Draw how long a sleep lasts, in seconds."""
     if rng.random() < 0.7:
         return rng.choice(TIMEOUTS_S) * rng.uniform(1.0, 1.5)
-    return float(SHORTEST_S * (LONGEST_S / SHORTEST_S) ** rng.random())
+    return between(rng, SHORTEST_S, LONGEST_S)
 
 
-class _Story:
+class _Story(Script):
     """The plan for one run: sleeps, and the operations of clients around them."""
 
-    def __init__(self, rng: Random, names: list[str], clients: int, ring: Ring) -> None:
-        self._rng = rng
-        self._names = names
-        self._clients = clients
+    def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int, ring: Ring):
+        super().__init__(rng, names, clients, first)
         self._ring = ring
-        self._stem = 0
-        """The number in the last name that was given to a key or a bucket."""
-        self.faults: list[PlannedFault] = []
-        self.operations: list[Operation] = []
+        self._stems = count(1)
+        """The numbers in the names of new keys and buckets."""
 
     def sleep(self, at: float, lasts: float, kinds: Sequence[str]) -> None:
         """Add a sleep of one node, and clients whose requests need that node."""
-        sleeper, kind = self._rng.choice(self._names), self._rng.choice(kinds)
-        self.faults.append(
-            PlannedFault(at=round(at, 3), kind=kind, targets=(sleeper,), seconds=round(lasts, 3))
-        )
+        sleeper, kind = self.rng.choice(self.names), self.rng.choice(kinds)
+        self.faults.append(rounded_fault(at, kind, [sleeper], lasts))
         for _ in range(KEYS):
             self._write_key(at, lasts, sleeper)
         self._change_bucket(at, lasts, sleeper)
@@ -133,10 +117,10 @@ class _Story:
 
         The client gets a late answer or gives up. Then it writes the same key through another node.
         """
-        rng, bucket = self._rng, self._rng.choice(KEY_BUCKETS)
+        rng, bucket = self.rng, self.rng.choice(KEY_BUCKETS)
         blind = bucket == "latest" or rng.random() < 0.6
         key, others = self._key(bucket, "f/" if blind else KNOWN, sleeper)
-        what = {"client": rng.randrange(self._clients), "bucket": bucket, "key": key}
+        what = {"client": self.any_client(), "bucket": bucket, "key": key}
         kinds = ("put", "put", "create", "delete", "erase") if blind else ("update", "delete")
 
         def write(when: float, kind: str, entry: str, **more: Any) -> int:
@@ -145,7 +129,7 @@ class _Story:
             return self._add(at=when, kind=kind, entry=entry, seen=seen, **what, **more)
 
         if not blind or rng.random() < 0.7:
-            write(at - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self._names))
+            write(at - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self.names))
             self._add(at=at - 0.3, kind="get", entry=rng.choice(others), **what)
         kind, (entry, patience) = rng.choice(kinds), self._asked(others, sleeper, 0.4)
         again = rng.choice(others) if patience and rng.random() < 0.5 else ""
@@ -156,31 +140,31 @@ class _Story:
             kind = kind if rng.random() < 0.3 else rng.choice(kinds)
             last = write(begun, kind, rng.choice(others), after=last)
         woken = at + lasts + rng.uniform(0.5, 3.0)
-        self._add(at=woken, kind="get", entry=rng.choice(self._names), **what)
+        self._add(at=woken, kind="get", entry=rng.choice(self.names), **what)
 
     def _change_bucket(self, at: float, lasts: float, sleeper: str) -> None:
         """Add requests that delete a bucket, create it again and write to it.
 
         The sleeping node is the one that coordinates changes of this bucket.
         """
-        rng, name = self._rng, self._bucket(sleeper)
-        what = {"client": rng.randrange(self._clients), "bucket": name}
-        others = [node for node in self._names if node != sleeper]
+        rng, name = self.rng, self._bucket(sleeper)
+        what = {"client": self.any_client(), "bucket": name}
+        others = [node for node in self.names if node != sleeper]
 
         def do(when: float, kind: str, entry: str, **more: Any) -> int:
             key = "" if kind.startswith("bucket_") else f"f/{rng.randrange(2)}"
             return self._add(at=when, kind=kind, entry=entry, key=key, **what, **more)
 
         if rng.random() < 0.8:
-            last = do(at - BEFORE_S, "bucket_put", rng.choice(self._names))
-            do(at - BEFORE_S, "put", rng.choice(self._names), after=last)
+            last = do(at - BEFORE_S, "bucket_put", rng.choice(self.names))
+            do(at - BEFORE_S, "put", rng.choice(self.names), after=last)
         entry, patience = self._asked(others, sleeper, 0.3)
         begun = at + rng.uniform(0.0, min(lasts, 1.0))
         last = do(begun, "bucket_delete", entry, patience=patience)
         repeated = ("bucket_delete",) if rng.random() < 0.3 else ()
         for kind in (*repeated, "bucket_put", "put", "put"):
             last = do(begun, kind, rng.choice(others), after=last)
-        do(at + lasts + rng.uniform(0.5, 3.0), "get", rng.choice(self._names))
+        do(at + lasts + rng.uniform(0.5, 3.0), "get", rng.choice(self.names))
 
     def _asked(self, others: Sequence[str], sleeper: str, share: float) -> tuple[str, float]:
         """Draw the node that a client sends its request to, and the client's patience in seconds.
@@ -188,9 +172,9 @@ class _Story:
         With the probability `share` it is the sleeping node itself. Then the client always gives
         up. Otherwise the patience may be 0, which means that the client waits as long as others do.
         """
-        if self._rng.random() < share:
-            return sleeper, self._rng.choice(PATIENCE_S)
-        return self._rng.choice(others), self._rng.choice((0.0, *PATIENCE_S))
+        if self.rng.random() < share:
+            return sleeper, self.rng.choice(PATIENCE_S)
+        return self.rng.choice(others), self.rng.choice((0.0, *PATIENCE_S))
 
     def _key(self, bucket: str, prefix: str, first: str) -> tuple[str, list[str]]:
         """Return a new key whose first owner is `first`, and the nodes that do not own the key.
@@ -199,7 +183,7 @@ class _Story:
         """
         bucket_id = Bucket(bucket, generation=1).bucket_id
         while True:
-            key = f"{prefix}nap{self._next()}"
+            key = f"{prefix}nap{next(self._stems)}"
             ranking = self._ranking(bucket_id, key)
             if ranking[0] == first:
                 strangers = list(ranking[BUCKETS[bucket].n or COPIES :])
@@ -208,22 +192,14 @@ class _Story:
     def _bucket(self, first: str) -> str:
         """Return the name of a new bucket whose changes `first` coordinates."""
         while True:
-            name = f"{NAPPING}{self._next()}"
+            name = f"{NAPPING}{next(self._stems)}"
             if self._ranking(NAMESPACE, name)[0] == first:
                 return name
 
     def _ranking(self, bucket_id: bytes, key: str) -> tuple[str, ...]:
         return self._ring.ranking(self._ring.partition(bucket_id, key.encode()))
 
-    def _next(self) -> int:
-        self._stem += 1
-        return self._stem
-
     def _add(self, *, at: float, kind: str, **what: Any) -> int:
         """Add an operation and return its number."""
-        number = len(self.operations) + 1
-        size = self._rng.randint(*SMALL) if kind in ("create", "put", "update") else 0
-        self.operations.append(
-            Operation(number=number, at=max(at, 0.0), kind=kind, size=size, **what)
-        )
-        return number
+        size = self.rng.randint(*SMALL) if kind in ("create", "put", "update") else 0
+        return self.add(at, kind, size=size, **what)

@@ -19,7 +19,7 @@ from random import Random
 import attrs
 
 from dynamo.sim.mirrors.sites import BUCKET, BrokenPromise, MirrorSite, TwoClusters
-from dynamo.sim.node_logs import Listener
+from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.tally import Tally
 
 KEYS = "abcd"
@@ -80,7 +80,7 @@ class BadDays:
         # The garbage of killed nodes must not run while the log is read.
         gc.disable()
         try:
-            with Listener(self.world, tally):
+            with watching_logs(self.world, tally):
                 self._play()
         finally:
             gc.enable()
@@ -93,20 +93,16 @@ class BadDays:
         for site in (here, there):
             site.start()
             self._make_bucket(site)
-        self._add_mirrors()
+        for source, target in self._mirrors():
+            source.mirror_to(target)
         self._work()
         self._take_snapshots(here)
         self._take_snapshots(there)
-        faults = (self._put_back,) * 3 + (
-            self._empty,
-            self._rebuild,
-            self._restart,
-            self._fail_over,
-        )
+        rare = (self._empty, self._rebuild, self._restart, self._fail_over)
         for _ in range(FAULTS):
             self._work()
             self._check()
-            rng.choice(faults)()
+            rng.choice((self._put_back,) * 3 + rare)()
             if rng.random() < 0.3:
                 self._take_snapshots(here)
         self._work()
@@ -116,7 +112,7 @@ class BadDays:
         self._check()
 
     def _note(self, text: str) -> None:
-        self._say(f"{self.world.schedule.now - self.world.began:7.2f} {text}")
+        self._say(f"{self.world.elapsed():7.2f} {text}")
 
     def _make_bucket(self, site: MirrorSite) -> None:
         if self.setup.bucket == "siblings" and site is self.here:
@@ -132,10 +128,6 @@ class BadDays:
     def _mirrors(self) -> list[tuple[MirrorSite, MirrorSite]]:
         pairs = [(self.here, self.there), (self.there, self.here)]
         return pairs if self.setup.way == "both ways" else pairs[:1]
-
-    def _add_mirrors(self) -> None:
-        for source, target in self._mirrors():
-            source.mirror_to(target)
 
     # Clients.
 

@@ -14,10 +14,9 @@ from dynamo.config import Config
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT, World
+from dynamo.sim.world.world import API_PORT, S3_PORT, World
 from dynamo.text.xml_tree import read_tree
 
-S3_PORT = 9001
 BUCKET = "box"
 
 PATIENCE_S = 60.0
@@ -75,27 +74,22 @@ class MirrorSite:
         return all(answer.status == 200 for answer in asked) and all(is_whole)
 
     def kill(self) -> None:
-        """Kill all nodes."""
         for name in self.names:
             self.world.kill(name)
 
     def until(self, is_done: Callable[[], bool], complaint: str) -> None:
         """Let time pass until something is true. Raise `BrokenPromise` if that takes too long."""
-        end = self.world.schedule.now + PATIENCE_S
-        while not is_done():
-            if self.world.schedule.now > end:
-                raise BrokenPromise(f"{complaint} within {PATIENCE_S:g} s.")
-            self.world.run_for(0.3)
+        if not self.world.run_until(is_done, 0.3, PATIENCE_S):
+            raise BrokenPromise(f"{complaint} within {PATIENCE_S:g} s.")
 
     def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
         """Send a request, to the S3 API if its path begins with the bucket."""
         port = S3_PORT if path.startswith(f"/{BUCKET}") else API_PORT
         headers = [(b"Content-Type", b"application/json")]
         request = request_bytes(method.encode(), path.encode(), headers, body)
-        place, got = (self.world.hosts[at or self.names[0]].machine.ip, port), list[Response]()
-        self._client.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
-        self.world.schedule.run_while(lambda: not got, self.world.schedule.now + 2 * PATIENCE_S)
-        return self.ask(method, path, body, at=at) if got[0].stale else got[0]
+        address = self.world.address(at or self.names[0], port)
+        answer = self.world.schedule.wait(self._client.ask(address, request, seconds=PATIENCE_S))
+        return self.ask(method, path, body, at=at) if answer.stale else answer
 
     def insist(self, method: str, path: str, body: bytes = b"") -> Response:
         """Send a request until it succeeds, or finds nothing."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.record import EMPTY, Context, Record, Version
-from dynamo.sim.world.history import Place
+from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.sim.world.history import FileId
 
 
 @attrs.define(eq=False)
@@ -58,10 +58,10 @@ class Mirror:
         was in it."""
         return self.rotten.get(row, self.records.get(row, EMPTY))
 
-    def holds(self, row: bytes, version: Version) -> bool:
+    def holds(self, row: bytes, actor: str, counter: int) -> bool:
         """Return True if the drive knows a version, be it replaced or not."""
         kept = (self.records.get(row), self.held.get(row))
-        return any(knows(record, version.actor, version.counter) for record in kept)
+        return any(knows(record, actor, counter) for record in kept)
 
     def known(self, row: bytes) -> Record:
         """Return the owned record, merged with the copy that is kept for others.
@@ -79,7 +79,7 @@ class Mirror:
 class Located:
     """The key and the bucket that a row belongs to."""
 
-    place: Place
+    file: FileId
     bucket: Bucket
 
 

@@ -8,6 +8,8 @@ others still need (I3, I7, I16).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
+from operator import attrgetter
 from typing import Any
 
 from dynamo.errors import Corrupt
@@ -17,11 +19,13 @@ from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.storage.records import hints, record_rows, row_keys
 from dynamo.kernel.storage.row_codec import LAYOUT, META, STATE
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.sim.oracle.chunks import ChunkChecks
+from dynamo.sim.oracle.chunks import chunks_at_risk
 from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, knows
 from dynamo.sim.oracle.hints import HintChecks
 from dynamo.sim.oracle.visibility import Dot, Losses, Visibility
-from dynamo.sim.world.history import History, Place
+from dynamo.sim.world.disk import SimulatedDrive
+from dynamo.sim.world.history import FileId, History, path
+from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
 from dynamo.sim.world.tally import Tally
 
@@ -29,19 +33,21 @@ RESERVED = 3
 """Number of "~" in the actor names of reserved dots (`dynamo.kernel.model.reservations`). A node
 uses them for writes that other nodes coordinate."""
 
-Changes = Mapping[str, Mapping[bytes, tuple[bytes | None, bytes | None]]]
-"""The changes of a commit by table and row, each with the old and the new bytes. None stands for a
-row that does not exist."""
-
 
 class DiskRegistry:
     """The mirrors of all drives, and what follows from them."""
 
-    def __init__(self, history: History, tally: Tally, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        history: History,
+        tally: Tally,
+        now: Callable[[], float],
+        drives: Mapping[str, SimulatedDrive],
+    ) -> None:
         self._history = history
         self._tally = tally
         self.held = tally.held
-        self.now = now
+        self.now, self.drives = now, drives
         self.mirrors: dict[str, Mirror] = {}
         self.versions: dict[Dot, Version] = {}
         """Every version that was ever on a drive, without its content."""
@@ -58,7 +64,6 @@ class DiskRegistry:
         self.losses = Losses(history, self.mirrors)
         self.arrivals = Visibility()
         self.noted = HintChecks(self)
-        self.stored = ChunkChecks(self.told, self.held, self.broken)
         self.owners: Callable[[bytes], tuple[str, ...]] = lambda row: ()
         """Returns the owners of a row."""
         self.adopted: Callable[[str, Layout], None] = lambda name, layout: None
@@ -79,32 +84,25 @@ class DiskRegistry:
         """Return the function that takes the commits of a node's drive."""
         mirror = self.mirrors[name] = Mirror()
         self._targets[hints.target_id(name)] = name
-
-        def committed(changes: Changes) -> None:
-            self.committed(name, mirror, changes)
-
-        return committed
+        return partial(self.committed, name, mirror)
 
     # Look-ups.
 
-    def generations(self, bucket: str) -> list[Bucket]:
-        """Return the last state of each generation of a bucket name, oldest first."""
-        return [made for _, made in sorted(self.buckets.get(bucket, {}).items())]
-
-    def rows(self, place: Place) -> list[tuple[Bucket, bytes]]:
-        """Return the rows of a key, one for each generation of its bucket."""
-        key = place[1].encode()
-        return [(b, row_keys.row(b.bucket_id, key)) for b in self.generations(place[0])]
+    def rows(self, file: FileId) -> list[tuple[Bucket, bytes]]:
+        """Return the rows of a key, one for each generation of its bucket, oldest first."""
+        key = file[1].encode()
+        generations = sorted(self.buckets.get(file[0], {}).items())
+        return [(b, row_keys.row(b.bucket_id, key)) for _, b in generations]
 
     def locate(self, row: bytes) -> Located | None:
         """Return the key and bucket of a row, or None if no client wrote the key."""
         found = self._located.get(row)
         if found is None:
-            for place in self._history.at:
-                for bucket, theirs in self.rows(place):
-                    self._located[theirs] = Located(place, bucket)
+            for file in self._history.at:
+                for bucket, theirs in self.rows(file):
+                    self._located[theirs] = Located(file, bucket)
                     if row.startswith(theirs + b"\0"):  # It is a version of this file.
-                        self._located[row] = Located((place[0], _key_of(row, bucket)), bucket)
+                        self._located[row] = Located((file[0], _key_of(row, bucket)), bucket)
             found = self._located.get(row)
         return found
 
@@ -119,7 +117,7 @@ class DiskRegistry:
         found = self.locate(row)
         if found is None:
             return True
-        states = self.buckets[found.place[0]]
+        states = self.buckets[found.file[0]]
         return states[found.bucket.generation].deleted or max(states) > found.bucket.generation
 
     def without_purged(self, row: bytes, record: Record) -> Record:
@@ -134,13 +132,7 @@ class DiskRegistry:
 
     def holders(self, dot: Dot) -> list[str]:
         """Return the nodes whose drives know a dot."""
-        row, actor, counter = dot
-        return [
-            name
-            for name, mirror in self.mirrors.items()
-            if knows(mirror.records.get(row), actor, counter)
-            or knows(mirror.held.get(row), actor, counter)
-        ]
+        return [name for name, mirror in self.mirrors.items() if mirror.holds(*dot)]
 
     def covering(self, row: bytes, context: Context) -> list[str]:
         """Return the nodes that know a whole context and show none of its versions.
@@ -156,8 +148,8 @@ class DiskRegistry:
 
     def hinted(self, row: bytes, target: str) -> list[str]:
         """Return the nodes that keep a hint of the key for `target`."""
-        place = self._hint(row, target)
-        return [name for name, mirror in self.mirrors.items() if place in mirror.hints]
+        hint = self._hint(row, target)
+        return [name for name, mirror in self.mirrors.items() if hint in mirror.hints]
 
     def missed(self, dot: Dot, target: str) -> bool:
         """Return True if `target` will hear of the dot through a hint.
@@ -166,16 +158,16 @@ class DiskRegistry:
         the target asks for it when it is back.
         """
         row, actor, counter = dot
-        place = self._hint(row, target)
+        hint = self._hint(row, target)
         return any(
-            mirror.hints.get(place, False) and knows(mirror.known(row), actor, counter)
+            mirror.hints.get(hint, False) and knows(mirror.known(row), actor, counter)
             for mirror in self.mirrors.values()
         )
 
     def _hint(self, row: bytes, target: str) -> bytes:
         found = self.locate(row)
         assert found is not None
-        return hints.hint_row(target, found.bucket.bucket_id, found.place[1].encode())
+        return hints.hint_row(target, found.bucket.bucket_id, found.file[1].encode())
 
     def target(self, hint: bytes) -> str:
         """Return the node that a hint is for, or "" if its drive was never watched."""
@@ -195,8 +187,7 @@ class DiskRegistry:
         for row, (_, new) in changes.get("buckets", {}).items():
             self._bucket(mirror, row, new)
         for row, (_, new) in changes.get("hints", {}).items():
-            target = self._targets.get(row[:8], "")
-            mirror.note_hint(row, new is not None, self.away(name, target))
+            mirror.note_hint(row, new is not None, self.away(name, self.target(row)))
         for table, kept in (("records", mirror.records), ("held", mirror.held)):
             for row, (_, new) in changes.get(table, {}).items():
                 if new == b"":
@@ -217,7 +208,7 @@ class DiskRegistry:
                     mirror.rotten.pop(row, None)
                 record = kept[row] = found.record
                 self._register(name, row, old, record, table == "records")
-                self.stored.committed(name, table, row, old, record)
+                self._has_chunks(name, table, row, old, record)
                 self._look_for_hidden(name, row, old, record)
                 if not found.is_corrupt or covers(record.context, old.context):
                     self._grew(name, table, row, old, record)
@@ -259,11 +250,7 @@ class DiskRegistry:
                         told = f"{write.id} of {self.told(row)} was stored more than once a try"
                         broken = "I24" if write.is_recalled else "I11"
                         self.broken(broken, f"{told}: {', '.join(here)}")
-            elif (known.write, known.stamp, known.etag) != (
-                version.write,
-                version.stamp,
-                version.etag,
-            ):
+            elif _identity(known) != _identity(version):
                 self.broken(
                     "I5",
                     f"the dot {version.id} of {self.told(row)} names two writes: "
@@ -271,6 +258,14 @@ class DiskRegistry:
                 )
                 continue
             self.held("I5")
+
+    def _has_chunks(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
+        named = new.chunk_digests() - old.chunk_digests()
+        if named and (risk := chunks_at_risk(self.drives[name], named)):
+            told = f"{name} stored a record of {self.told(row)} in table {table}"
+            self.broken("I6", f"{told}, but {risk}")
+        elif named:
+            self.held("I6")
 
     def _look_for_hidden(self, name: str, row: bytes, old: Record, new: Record) -> None:
         """Check that a node's own write won over what the node held (I1).
@@ -335,14 +330,9 @@ class DiskRegistry:
             else:
                 self._buried(name, row, old)
             return
-        found = self.locate(row)
-        assert found is not None
-        for place, (_, new) in changes.get("hints", {}).items():
-            target = self.target(place)
-            key = found.place[1].encode()
-            if new is not None or not target:
-                continue
-            if hints.hint_row(target, found.bucket.bucket_id, key) != place:
+        for hint, (_, new) in changes.get("hints", {}).items():
+            target = self.target(hint)
+            if new is not None or not target or self._hint(row, target) != hint:
                 continue
             # The target may have confirmed the copy and lost its disk since.
             had = self._before_loss.get(target, Mirror()).known(row)
@@ -440,13 +430,14 @@ class DiskRegistry:
     def told(self, row: bytes) -> str:
         """Return the bucket and key of a row as text."""
         found = self.locate(row)
-        if found is None:
-            return f"row {row.hex()}"
-        return f"{found.place[0]}/{found.place[1][:40]}"
+        return f"row {row.hex()}" if found is None else path(found.file)
 
     def broken(self, invariant: str, text: str) -> None:
         """Report a violation."""
         self._tally.broken(invariant, self.now(), text)
+
+
+_identity = attrgetter("write", "stamp", "etag")
 
 
 def _key_of(row: bytes, bucket: Bucket) -> str:

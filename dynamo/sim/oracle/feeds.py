@@ -5,92 +5,82 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-import attrs
-from twisted.internet.defer import Deferred
-
 from dynamo.sim.clients.feed_readers import SimulatedReader, ToldChange
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.listings import WHOLE, ListingChecks
-from dynamo.sim.oracle.operations import name
-from dynamo.sim.oracle.quiescent import QuiescentChecks
-from dynamo.sim.world.history import Place, Write
+from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.world.history import FileId, Write, path
 
 PAGES_MAX = 30
 """Pages within which a reader at rest must come to the end of the feed."""
 
 
-@attrs.define(eq=False)
-class FeedChecks:
+class FeedChecks(FinalChecks):
     """The checks of all readers."""
-
-    rest: QuiescentChecks
 
     def check(self, readers: Sequence[SimulatedReader]) -> None:
         """Let each reader catch up, and compare what it knows with a listing."""
         for reader in readers:
-            bucket, node = reader.planned.bucket, self.rest.world.running()[0]
+            bucket, node = reader.planned.bucket, self.world.running()[0]
             if not self._catch_up(reader):
                 continue
-            files = ListingChecks(self.rest).list_all(node, bucket)
+            listed = self.world.schedule.wait(ListingChecks(self.rest).list_bucket(node, bucket))
             if any(first.order >= second.order for first, second in pairwise(reader.reports)):
                 self._broken(reader, "got a change with a lower order than one before it")
-            for place in sorted(p for p in self.rest.live.history.at if p[0] == bucket):
-                reports = [report for report in reader.reports if report.key == place[1]]
-                if files is not None:
-                    self._judge(reader, place, reports, files.get(place[1], ""))
+            for file in sorted(p for p in self.history.at if p[0] == bucket):
+                reports = [report for report in reader.reports if report.key == file[1]]
+                if listed is not None:
+                    self._judge(reader, file, reports, listed.get(file[1], ""))
 
     def _catch_up(self, reader: SimulatedReader) -> bool:
         """Read to the end of the feed, through all nodes in turn. Return False if that fails."""
-        schedule, nodes = self.rest.world.schedule, self.rest.world.running()
+        schedule, nodes = self.world.schedule, self.world.running()
         schedule.run_while(lambda: reader.is_busy, schedule.now + 60.0)
-        got: list[bool | Response] = []
         for turn in range(PAGES_MAX):
             node = nodes[turn % len(nodes)]
-            got.clear()
-            Deferred.fromCoroutine(reader.read(node, WHOLE)).addCallback(got.append)
-            schedule.run_while(lambda: not got, schedule.now + 60.0)
-            if got[0] is True:
+            got = schedule.wait(reader.read(node, WHOLE))
+            if got is True:
                 return True
-            if isinstance(got[0], Response) and not got[0].stale:
-                told = f"{got[0].failed or got[0].status} {got[0].body.decode()}"
+            if isinstance(got, Response) and not got.stale:
+                told = f"{got.failed or got.status} {got.body.decode()}"
                 self._broken(reader, f"got from {node} at rest: {told}")
                 return False
         self._broken(reader, f"is not at the end of the feed after {PAGES_MAX} pages at rest")
         return False
 
     def _judge(
-        self, reader: SimulatedReader, place: Place, reports: list[ToldChange], etag: str
+        self, reader: SimulatedReader, file: FileId, reports: list[ToldChange], etag: str
     ) -> None:
         """Judge all that a reader was told of a file. `etag` is what a listing shows of it."""
-        live, by_etag = self.rest.live, self.rest.live.history.by_etag
+        live, by_etag = self.live, self.history.by_etag
         writes = [by_etag.get(report.etag) for report in reports if report.etag]
-        told = [write for write in writes if write is not None and write.place == place]
+        told = [write for write in writes if write is not None and write.file == file]
         known = max(reports, key=lambda report: report.order).etag if reports else ""
         wrong, concerned = "", list[Write | None]()
         if len(told) < len(writes):
-            self._broken(reader, f"was told a version of {name(place)} that nobody wrote")
+            self._broken(reader, f"was told a version of {path(file)} that nobody wrote")
         elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):
             have = [by_etag[each].id if each else "no file" for each in (known, etag)]
-            wrong = f"ends with {have[0]} of {name(place)}, but the store has {have[1]}"
+            wrong = f"ends with {have[0]} of {path(file)}, but the store has {have[1]}"
             concerned += [by_etag.get(known), by_etag.get(etag)]
         for newer, older in pairwise(told):
             if self._has_replaced(newer, older):
-                wrong = f"was told {older.id} of {name(place)} after {newer.id}, which replaced it"
+                wrong = f"was told {older.id} of {path(file)} after {newer.id}, which replaced it"
                 concerned += [newer, older]
-        losses = self.rest.registry.losses
+        losses = self.registry.losses
         if not wrong:
             live.tally.held("I21", 1 + len(reports))
-        elif any(self._was_lost(place, write) for write in concerned):
+        elif any(self._was_lost(file, write) for write in concerned):
             live.excused["disk lost"] += 1
         elif losses.put_back & {write.id for write in told}:
             live.excused["put back"] += 1
         else:
-            self._broken(reader, f"{wrong}; {self.rest.records(place)}")
+            self._broken(reader, f"{wrong}; {self.rest.records(file)}")
 
-    def _was_lost(self, place: Place, write: Write | None) -> bool:
+    def _was_lost(self, file: FileId, write: Write | None) -> bool:
         """Return True if only a lost disk had a write, or its replacement. None is a delete."""
-        return self.rest.has_lost_delete(place) if write is None else self.rest.forgotten(write)
+        return self.rest.has_lost_delete(file) if write is None else self.rest.forgotten(write)
 
     def _is_owed(self, reader: SimulatedReader, write: Write | None) -> bool:
         """Return True if a reader has to learn of the write that a listing shows."""
@@ -102,14 +92,14 @@ class FeedChecks:
         """Return True if the version of `older` cannot be the current one after that of `newer`."""
         properties = BUCKETS.get(newer.bucket)
         if properties is not None and properties.conflicts == "siblings":
-            return older.id in (newer.seen or ()) and not self.rest.live.uncovered(newer, older)
-        registry = self.rest.registry
+            return older.id in (newer.seen or ()) and not self.live.uncovered(newer, older)
+        registry = self.registry
         if properties is None:
-            is_final = older.tries == 1 and newer.place not in self.rest.live.history.removals
+            is_final = older.tries == 1 and newer.file not in self.history.removals
             return newer.needs == older.id and is_final
         orders = [[registry.versions[d].order for d in registry.dots[w.id]] for w in (newer, older)]
         return max(orders[1]) < min(orders[0])
 
     def _broken(self, reader: SimulatedReader, text: str) -> None:
         who = f"The reader r{reader.number + 1} of {reader.planned.bucket}"
-        self.rest.live.tally.broken("I21", self.rest.live.now(), f"{who} {text}")
+        self.broken("I21", f"{who} {text}")

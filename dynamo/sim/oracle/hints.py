@@ -8,7 +8,7 @@ have given the data to the owners. Then these must know it, or other hints must 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Protocol
 
 import attrs
 
@@ -18,10 +18,8 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import HINT
 from dynamo.sim.oracle.disk_mirror import Mirror, covers
 from dynamo.sim.oracle.visibility import Losses
+from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
-
-Place = tuple[str, bytes]
-"""A node, and the row of a hint on its drive."""
 
 
 @attrs.frozen
@@ -64,9 +62,10 @@ class HintChecks:
     """The hints on all drives, and the checks when they go."""
 
     registry: Drives
-    _notes: dict[Place, Note] = attrs.field(factory=dict)
+    _notes: dict[tuple[str, bytes], Note] = attrs.field(factory=dict)
+    """By node, and the row of the hint on its drive."""
 
-    def committed(self, name: str, changes: Any) -> None:
+    def committed(self, name: str, changes: Changes) -> None:
         """Remember the hints that a commit of `name` wrote, and check those that it removed.
 
         The mirrors must contain the commit already.
@@ -87,12 +86,12 @@ class HintChecks:
 
         If the node comes back, it has an empty disk.
         """
-        self._notes = {place: note for place, note in self._notes.items() if place[0] != drive}
+        self._notes = {at: note for at, note in self._notes.items() if at[0] != drive}
 
     def before(self, at: float) -> list[tuple[str, Note]]:
         """Return the hints that were last written at `at` or earlier, each with the node that keeps
         it."""
-        return [(place[0], note) for place, note in self._notes.items() if note.at <= at]
+        return [(node, note) for (node, _), note in self._notes.items() if note.at <= at]
 
     def _note(self, name: str, hint: bytes, data: bytes) -> None:
         target = self.registry.target(hint)

@@ -13,11 +13,9 @@ class Description:
     """The name of its sentence in docs/PROMISES.md."""
 
     text: str
-    exercised: bool = True
-    """True if a run can test the invariant."""
 
     why: str = ""
-    """The reason why no run can test it."""
+    """The reason why no run can test it, or ""."""
 
 
 INVARIANTS: dict[str, Description] = {
@@ -109,7 +107,6 @@ INVARIANTS: dict[str, Description] = {
     "I17": Description(
         "Available",
         "Old and new versions of the software work in one cluster.",
-        False,
         "There is only one version of the format.",
     ),
     "I18": Description(

@@ -4,31 +4,24 @@ from __future__ import annotations
 
 from collections import Counter
 
-import attrs
 import msgspec
-from twisted.internet.defer import Deferred
 
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import Response, request_bytes
+from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.oracle.operations import name
-from dynamo.sim.oracle.quiescent import QuiescentChecks
-from dynamo.sim.world.history import Place
+from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.world.history import FileId, path
 
 WHOLE, PAGE, PAGES_MAX = 1000, 3, 50
 """Page size of a listing in one page, page size of one in several pages, and the highest number of
 pages that are read."""
 
 
-@attrs.define(eq=False)
-class ListingChecks:
+class ListingChecks(FinalChecks):
     """The listings of all buckets through all nodes."""
 
-    rest: QuiescentChecks
-    """Gives access to the cluster and the clients."""
-
-    def listings(self, shown: dict[Place, frozenset[str]]) -> None:
+    def listings(self, shown: dict[FileId, frozenset[str]]) -> None:
         """Check that every node lists exactly the keys that can be read, and reports right totals.
 
         `shown` has the ids of the versions that reads of each key showed.
@@ -36,66 +29,42 @@ class ListingChecks:
         work = [
             (node, bucket, WHOLE if (number + turn) % 3 == 0 else PAGE)
             for number, bucket in enumerate(BUCKETS)
-            for turn, node in enumerate(self.rest.world.running())
+            for turn, node in enumerate(self.world.running())
         ]
-        for node, bucket, listed in self._listed(work):
+        for node, bucket, limit in work:
+            listed = self.world.schedule.wait(self.list_bucket(node, bucket, limit))
+            if listed is None:
+                continue
             there = {key: ids for (of, key), ids in shown.items() if of == bucket and ids}
             for key in sorted({*listed, *there}):
                 if (key in listed) != (key in there):
                     told = "is listed but not found" if key in listed else "is found but not listed"
-                    self._broken(f"{name((bucket, key))} {told} at {node}")
+                    self._broken(f"{path((bucket, key))} {told} at {node}")
                 elif not self._is_among(listed[key], there[key]):
                     told = (
                         f"is listed with ETag {listed[key][:12]} but read as {sorted(there[key])}"
                     )
-                    self._broken(f"{name((bucket, key))} {told} at {node}")
+                    self._broken(f"{path((bucket, key))} {told} at {node}")
                 else:
-                    self.rest.live.tally.held("I12")
+                    self.held("I12")
         self._totals()
         self._bucket_totals(Counter(bucket for (bucket, _), ids in shown.items() if ids))
 
     def _is_among(self, etag: str, ids: frozenset[str]) -> bool:
-        write = self.rest.live.history.by_etag.get(etag)
+        write = self.history.by_etag.get(etag)
         return write is not None and write.id in ids
 
-    def _listed(self, work: list[tuple[str, str, int]]) -> list[tuple[str, str, dict[str, str]]]:
-        """Return the listings as maps from key to ETag, each with its node and bucket.
-
-        `work` contains the node, the bucket and the page size of each listing.
-        """
-        found = [(node, bucket, self.list_all(node, bucket, limit)) for node, bucket, limit in work]
-        return [(node, bucket, listed) for node, bucket, listed in found if listed is not None]
-
-    def list_all(self, node: str, bucket: str, limit: int = WHOLE) -> dict[str, str] | None:
-        """Return the result of `list_bucket`. Virtual time passes."""
-        got: list[dict[str, str] | None] = []
-        self.list_bucket(node, bucket, limit).addCallback(got.append)
-        schedule = self.rest.world.schedule
-        schedule.run_while(lambda: not got, schedule.now + 60.0)
-        return got[0] if got else None
-
-    def list_bucket(
-        self, node: str, bucket: str, limit: int, *, must: bool = True, r: int | None = None
-    ) -> Deferred[dict[str, str] | None]:
-        """List a bucket to its last page. The result is None if a page fails.
+    async def list_bucket(
+        self, node: str, bucket: str, limit: int = WHOLE, *, must: bool = True, r: int | None = None
+    ) -> dict[str, str] | None:
+        """Return the ETags of all files of a bucket by key, or None if a page fails.
 
         `must` says that a failure is a violation.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
-        asked = Deferred.fromCoroutine(self._pages(node, bucket, options, must))
-        asked.addErrback(lambda f: self.rest.world.schedule.callLater(0.0, f.raiseException))
-        return asked
-
-    async def _pages(
-        self, node: str, bucket: str, options: dict[str, str], must: bool
-    ) -> dict[str, str] | None:
         listed: dict[str, str] = {}
         for _ in range(PAGES_MAX):
-            # The first request may go out on a connection from before the node's last start.
-            for _ in range(2):
-                answer = await self.rest.clients.ask(node, requests.get_page(bucket, options))
-                if not answer.stale:
-                    break
+            answer = await self.clients.ask_anew(node, requests.get_page(bucket, options))
             if answer.status != 200:
                 told = answer.failed or answer.status
                 if must:
@@ -113,9 +82,9 @@ class ListingChecks:
 
         What it reports of others may be from before the last hints arrived.
         """
-        for node in self.rest.world.running():
-            answer = self._ask(node, request_bytes(b"GET", b"/v1/cluster", []))
-            if answer is None or answer.status != 200:
+        for node in self.world.running():
+            answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/cluster", []))
+            if answer.status != 200:
                 self._broken(f"{node} did not answer GET /v1/cluster at rest")
                 continue
             hosts = msgspec.json.decode(answer.body)["members"]
@@ -124,14 +93,14 @@ class ListingChecks:
                     self._count(node, (member["objects"], member["bytes"]))
 
     def _count(self, node: str, told: tuple[int, int]) -> None:
-        kept = self.rest.registry.mirrors[node].records.values()
+        kept = self.registry.mirrors[node].records.values()
         live = [r for r in kept if any(not v.deleted for v in r.versions)]
         size = sum(v.size for r in kept for v in r.versions)
         if told == (len(live), size):
-            self.rest.live.tally.held("I12")
+            self.held("I12")
         elif self.rest.doubtful(node):
             # A node cannot know what a corrupt row held. Its next start counts everything again.
-            self.rest.live.excused["totals after damage"] += 1
+            self.live.excused["totals after damage"] += 1
         else:
             there = f"it has {len(live)} objects and {size} bytes"
             self._broken(f"{node} reports the totals {told}, but {there}")
@@ -141,22 +110,22 @@ class ListingChecks:
 
         `files` has the number of files that can be read.
         """
-        running = self.rest.world.running()
+        running = self.world.running()
         if any(self.rest.doubtful(node) for node in running):
             return
         for node in running:
             wrong = self._wrong_totals(node, files)
             if wrong:
                 # A node may have counted up to `FRESH_S` seconds ago.
-                self.rest.world.run_for(FRESH_S)
+                self.world.run_for(FRESH_S)
                 wrong = self._wrong_totals(node, files)
             for text in wrong:
                 self._broken(text)
 
     def _wrong_totals(self, node: str, files: Counter[str]) -> list[str]:
         """Return a text for each bucket whose number of files `node` reports wrongly as exact."""
-        answer = self._ask(node, request_bytes(b"GET", b"/v1/buckets", []))
-        if answer is None or answer.status != 200:
+        answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/buckets", []))
+        if answer.status != 200:
             return [f"{node} did not answer GET /v1/buckets at rest"]
         wrong = []
         for told in msgspec.json.decode(answer.body)["buckets"]:
@@ -164,22 +133,11 @@ class ListingChecks:
             if told["name"] not in BUCKETS:
                 continue  # Nobody has read the files of the others.
             if told["objects"] == there:
-                self.rest.live.tally.held("I12")
+                self.held("I12")
             elif told["exact"]:
                 found = f"{told['objects']} files in {told['name']}"
                 wrong.append(f"{node} reports {found}, but {there} can be read")
         return wrong
 
-    def _ask(self, node: str, request: bytes) -> Response | None:
-        schedule = self.rest.world.schedule
-        got: list[Response] = []
-        for _ in range(2):
-            got.clear()
-            self.rest.clients.ask(node, request).addCallback(got.append)
-            schedule.run_while(lambda: not got, schedule.now + 30.0)
-            if not (got and got[0].stale):
-                break
-        return got[0] if got else None
-
     def _broken(self, text: str) -> None:
-        self.rest.live.tally.broken("I12", self.rest.live.now(), text)
+        self.broken("I12", text)

@@ -86,8 +86,7 @@ class TreeChecks:
         found = registry.locate(row)
         owners = [owner for owner in self.rings.owners(row) if owner in registry.mirrors]
         for one, other in combinations(owners, 2):
-            records = tuple(registry.mirrors[o].records.get(row, EMPTY) for o in (one, other))
-            mine, theirs = records
+            mine, theirs = (registry.mirrors[o].records.get(row, EMPTY) for o in (one, other))
             if found is None or (row, one, other) in self._told or mine.has_same_versions(theirs):
                 continue
             damaged = self._is_damaged(one, row) or self._is_damaged(other, row)
@@ -107,7 +106,7 @@ class TreeChecks:
         The tree describes the row as it was, until it is repaired. A disk that was put back to an
         old state may have such a row from the start.
         """
-        data = self.rings.world.hosts[name].drive.written().get(RECORDS, row) or b""
+        data = self.rings.world.hosts[name].drive.view().get(RECORDS, row) or b""
         return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
 
     def _compare(self, pair: Pair, found: Located, at_work: dict[str, MerkleIndex]) -> None:
@@ -122,9 +121,8 @@ class TreeChecks:
         states = [
             describe(live.registry.mirrors[name].records.get(row, EMPTY)) for name in pair[1:]
         ]
-        live.tally.broken(
+        live.broken(
             "I6",
-            live.now(),
             f"the Merkle trees of {one} and {other} are equal for {live.registry.told(row)}, but "
             f"{one} has {states[0]} and {other} has {states[1]}",
         )
@@ -133,5 +131,5 @@ class TreeChecks:
 def _leaf(merkle_index: MerkleIndex, found: Located) -> int:
     """Return the hash of the leaf in which a key lies."""
     bucket_id = found.bucket.bucket_id
-    partition, leaf = merkle_index.shape.locate(position(bucket_id, found.place[1].encode()))
+    partition, leaf = merkle_index.shape.locate(position(bucket_id, found.file[1].encode()))
     return merkle_index.leaves(merkle_index.copies_of(bucket_id), partition)[leaf]

@@ -18,12 +18,11 @@ import attrs
 from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, knows
-from dynamo.sim.oracle.operations import OperationChecks, name
+from dynamo.sim.oracle.operations import OperationChecks, keeps_siblings
 from dynamo.sim.oracle.visibility import Dot
-from dynamo.sim.world.history import Write
+from dynamo.sim.world.history import Write, path
 from dynamo.sim.world.world import World
 
 
@@ -65,10 +64,6 @@ class OwnershipTransferChecks:
     """Members that did not use the latest layout while their disk could store nothing."""
 
     # During the change.
-
-    def begins(self, now: float) -> None:
-        """Record that a ring has become pending."""
-        self.before = now
 
     def look(self, unseen: set[str]) -> None:
         """Update `before`, and check the nodes that are complete again. Call this often.
@@ -132,7 +127,7 @@ class OwnershipTransferChecks:
             if have and there:
                 self._broken(
                     f"reads switch after layout {coming.version}, but {', '.join(there)} has not "
-                    f"pulled {v.id} of {name(v.place)}, which {', '.join(have)} had when all nodes "
+                    f"pulled {v.id} of {path(v.file)}, which {', '.join(have)} had when all nodes "
                     "began to use that layout"
                 )
             elif have:
@@ -158,8 +153,8 @@ class OwnershipTransferChecks:
     def _owed(self) -> Iterator[tuple[Write, Dot]]:
         """Yield each acknowledged write that nothing has replaced, with its dots."""
         live = self.rings.live
-        for place, writes in live.history.at.items():
-            if place[0] not in BUCKETS or BUCKETS[place[0]].conflicts == "latest":
+        for file, writes in live.history.at.items():
+            if not keeps_siblings(file[0]):
                 continue
             for v in causality.owed(writes):
                 for dot in sorted(live.registry.dots.get(v.id, ())):
@@ -208,7 +203,7 @@ class OwnershipTransferChecks:
         )
         if member in rings.world.absent or spoiled:
             return
-        writes = rings.live.history.at[debt.write.place]
+        writes = rings.live.history.at[debt.write.file]
         if debt.write.replaced or debt.write not in causality.owed(writes):
             return
         if member not in rings.owners(row) or registry.is_gone(row):
@@ -223,4 +218,4 @@ class OwnershipTransferChecks:
         )
 
     def _broken(self, text: str) -> None:
-        self.rings.live.tally.broken("I16", self.rings.live.now(), text)
+        self.rings.live.broken("I16", text)

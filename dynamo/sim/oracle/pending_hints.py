@@ -11,23 +11,17 @@ from functools import partial
 
 import attrs
 
-from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
-from dynamo.sim.oracle.listings import WHOLE, ListingChecks
-from dynamo.sim.oracle.operations import n_r_w, name
-from dynamo.sim.oracle.quiescent import QuiescentChecks
-from dynamo.sim.world.history import Place, Write
+from dynamo.sim.oracle.listings import ListingChecks
+from dynamo.sim.oracle.operations import keeps_siblings, n_r_w
+from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.world.history import FileId, Write, path
 from dynamo.sim.world.schedule import START_S
-
-LATEST = BucketProperties(conflicts="latest")
-"""Stands for a bucket that is unknown. Buckets that keep only the newest version are not
-checked."""
 
 OVER_S = 6.0
 """Time after an acknowledgement until no message about the write is on its way any more."""
 
-PLACES_MAX = 24
+FILES_MAX = 24
 """Number of keys that are read while some nodes are cut off."""
 
 
@@ -36,7 +30,7 @@ class Shown:
     """The versions of a key that a node shows if R nodes are asked."""
 
     node: str
-    place: Place
+    file: FileId
     r: int
     ids: frozenset[str]
     """Ids of the writes."""
@@ -51,25 +45,18 @@ class Shown:
         return f"{what} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
 
 
-@attrs.define(eq=False)
-class PendingHintChecks:
+class PendingHintChecks(FinalChecks):
     """The reads and listings that are sent while hints wait."""
-
-    rest: QuiescentChecks
-    """Gives access to the cluster and the clients."""
-
-    listing: ListingChecks
 
     # When all nodes are back.
 
     def hinted(self, rows: Sequence[bytes]) -> list[bytes]:
         """Return those of the rows for which some node keeps a hint for an owner."""
-        registry = self.rest.registry
         return [
             row
             for row in rows
-            if registry.locate(row) is not None
-            and any(registry.hinted(row, owner) for owner in self.rest.owners(row))
+            if self.registry.locate(row) is not None
+            and any(self.registry.hinted(row, owner) for owner in self.rest.owners(row))
         ]
 
     def readable(self, rows: Sequence[bytes]) -> None:
@@ -78,35 +65,35 @@ class PendingHintChecks:
         An owner that was down says that it may have missed something. Then the fallbacks are asked
         too.
         """
-        places = self._places(rows)
-        nodes = self.rest.world.running()
+        files = self._files(rows)
+        nodes = self.world.running()
         # This must be known before the reads, because they repair records and change hints.
-        known = {v.id for p in places for v in self._writes(p) if self._is_known_of(v)}
-        for shown in self._ask(places, nodes):
+        known = {v.id for p in files for v in self._writes(p) if self._is_known_of(v)}
+        for shown in self._ask(files, nodes):
             self._abreast(shown, known)
 
     def _abreast(self, shown: Shown, known_of: set[str]) -> None:
         """Check that an answer shows the versions it must, and none that was replaced."""
-        place, r = shown.place, shown.r
+        file, r = shown.file, shown.r
         lacking = self._lacking(shown, lambda v: self._met(v, r) or v.id in known_of)
         if lacking:
             self._lost(lacking, shown, "as soon as all nodes were back")
-        writes = self._writes(place)
+        writes = self._writes(file)
         known = [w for w in writes if w.id in shown.ids or self._met(w, r)]
-        now = self.rest.live.now() + START_S
-        pair = causality.stale(shown.ids, known, now, self.rest.live.uncovered)
+        now = self.registry.now() + START_S
+        pair = causality.stale(shown.ids, known, now, self.live.uncovered)
         if pair is not None and self._met(pair[0], r) and not self.rest.forgotten(pair[1]):
             u, v = pair
-            self._broken(
+            self.broken(
                 "I3",
-                f"{v.id} of {name(place)} is in {shown.told} as soon as all nodes were back, "
-                f"although {u.id} had replaced it; {self.rest.live._dots(u, v)}; "
-                f"{self.rest.records(place)}",
+                f"{v.id} of {path(file)} is in {shown.told} as soon as all nodes were back, "
+                f"although {u.id} had replaced it; {self.live.locations(u, v)}; "
+                f"{self.rest.records(file)}",
             )
 
     def _met(self, write: Write, r: int) -> bool:
         """Return True if any R nodes include one of the W nodes that acknowledged the write."""
-        n, _, w = n_r_w(write.bucket, self.rest.live.members, w=write.w)
+        n, _, w = n_r_w(write.bucket, self.live.members, w=write.w)
         return r + w > n
 
     def _is_known_of(self, v: Write) -> bool:
@@ -116,12 +103,11 @@ class PendingHintChecks:
         Such an owner does not count in a quorum until the nodes with hints for it have answered. An
         owner that was up but did not answer in time knows nothing of its hints.
         """
-        if v.ended + OVER_S > self.rest.world.schedule.now:
+        if v.ended + OVER_S > self.world.schedule.now:
             return False
-        registry = self.rest.registry
-        for dot in sorted(registry.dots.get(v.id, ())):
-            have, owners = registry.holders(dot), self.rest.owners(dot[0])
-            if owners and all(o in have or registry.missed(dot, o) for o in owners):
+        for dot in sorted(self.registry.dots.get(v.id, ())):
+            have, owners = self.registry.holders(dot), self.rest.owners(dot[0])
+            if owners and all(o in have or self.registry.missed(dot, o) for o in owners):
                 return True
         return False
 
@@ -133,10 +119,10 @@ class PendingHintChecks:
         This holds however many fallbacks answer that never heard of the version.
         """
         few = [row for row in rows if self._few(row, away)]
-        nodes = [node for node in self.rest.world.running() if node not in away]
-        began = self.rest.world.schedule.now
-        for shown in self._ask(self._places(few)[:PLACES_MAX], nodes):
-            if shown.r != n_r_w(shown.place[0], self.rest.live.members)[1]:
+        nodes = [node for node in self.world.running() if node not in away]
+        began = self.world.schedule.now
+        for shown in self._ask(self._files(few)[:FILES_MAX], nodes):
+            if shown.r != n_r_w(shown.file[0], self.live.members)[1]:
                 continue
             lacking = self._lacking(
                 shown, partial(self._is_there, away=away, began=began, r=shown.r)
@@ -157,8 +143,8 @@ class PendingHintChecks:
         fewer than `r` such owners lacked it. So many would be a quorum without any fallback."""
         if v.ended + OVER_S > began:
             return False
-        arrivals, spoiled = self.rest.registry.arrivals, self.rest.live.spoiled
-        for dot in sorted(self.rest.registry.dots.get(v.id, ())):
+        arrivals, spoiled = self.registry.arrivals, self.live.spoiled
+        for dot in sorted(self.registry.dots.get(v.id, ())):
             owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
             lacking = sum(not arrivals.everywhere(dot, one, began, spoiled) for one in owners)
             since = v.ended + OVER_S
@@ -168,37 +154,40 @@ class PendingHintChecks:
 
     # For both.
 
-    def _writes(self, place: Place) -> list[Write]:
-        return self.rest.live.history.at.get(place, [])
+    def _writes(self, file: FileId) -> list[Write]:
+        return self.history.at.get(file, [])
 
-    def _places(self, rows: Sequence[bytes]) -> list[Place]:
-        found = [self.rest.registry.locate(row) for row in rows]
-        places = sorted({located.place for located in found if located is not None})
-        return [p for p in places if BUCKETS.get(p[0], LATEST).conflicts != "latest"]
+    def _files(self, rows: Sequence[bytes]) -> list[FileId]:
+        found = [self.registry.locate(row) for row in rows]
+        files = sorted({located.file for located in found if located is not None})
+        return [p for p in files if keeps_siblings(p[0])]
 
-    def _ask(self, places: Sequence[Place], nodes: Sequence[str]) -> list[Shown]:
+    def _ask(self, files: Sequence[FileId], nodes: Sequence[str]) -> list[Shown]:
         """Read and list the keys through each of the nodes. Requests that fail are left out."""
-        live = self.rest.live
-        rs = {place: n_r_w(place[0], live.members)[1] for place in places}
-        listings: list[tuple[str, str, int, dict[str, str] | None]] = []
+        rs = {file: n_r_w(file[0], self.live.members)[1] for file in files}
+        listings: list[tuple[str, str, int, dict[str, str]]] = []
+
+        async def list_at(node: str, bucket: str, r: int) -> None:
+            listed = await ListingChecks(self.rest).list_bucket(node, bucket, must=False, r=r)
+            if listed is not None:
+                listings.append((node, bucket, r, listed))
+
         for bucket, r in sorted({(p[0], r) for p, own in rs.items() for r in (own, 1)}):
             for node in nodes:
-                self.listing.list_bucket(node, bucket, WHOLE, must=False, r=r).addCallback(
-                    lambda listed, *of: listings.append((*of, listed)), node, bucket, r
-                )
+                self.world.schedule.spawn(list_at(node, bucket, r))
         work = [(node, p, r) for p, own in rs.items() for r in {own: 0, 1: 0} for node in nodes]
         found = [
-            Shown(read.entry, read.place, read.r or 0, read.shown, False)
+            Shown(read.entry, read.file, read.r or 0, read.shown, False)
             for read in self.rest.reads(work, must=False)
         ]
         for node, bucket, r, listed in listings:
-            for place in [p for p in places if p[0] == bucket and listed is not None]:
-                etag = (listed or {}).get(place[1])
+            for file in [p for p in files if p[0] == bucket]:
+                etag = listed.get(file[1])
                 if etag == "":
                     continue  # Too few owners can read the file now.
-                write = None if etag is None else live.history.by_etag.get(etag)
+                write = None if etag is None else self.history.by_etag.get(etag)
                 ids = frozenset((write.id,)) if write is not None else frozenset()
-                found.append(Shown(node, place, r, ids, True))
+                found.append(Shown(node, file, r, ids, True))
         return found
 
     def _lacking(self, shown: Shown, due: Callable[[Write], bool]) -> Write | None:
@@ -206,21 +195,18 @@ class PendingHintChecks:
 
         `due` tells which versions it should contain.
         """
-        writes = self._writes(shown.place)
-        lost = self.rest.registry.losses.unkeepable
+        writes = self._writes(shown.file)
+        lost = self.registry.losses.unkeepable
         owed = [v for v in causality.owed(writes) if v.id not in lost and due(v)]
         if owed:
-            self.rest.live.tally.held("I1")
+            self.held("I1")
         if shown.newest and shown.ids:
             return None  # A listing shows one version of the key. Any of them will do.
         return next((v for v in owed if v.id not in shown.ids), None)
 
     def _lost(self, v: Write, shown: Shown, when: str) -> None:
-        self._broken(
+        self.broken(
             "I1",
-            f"{v.id} of {name(shown.place)}, acknowledged at {v.ended:.3f} by {v.entry}, is not in "
-            f"{shown.told} {when}; {self.rest.live._dots(v)}; {self.rest.records(shown.place)}",
+            f"{v.id} of {path(shown.file)}, acknowledged at {v.ended:.3f} by {v.entry}, is not in "
+            f"{shown.told} {when}; {self.live.locations(v)}; {self.rest.records(shown.file)}",
         )
-
-    def _broken(self, invariant: str, text: str) -> None:
-        self.rest.live.tally.broken(invariant, self.rest.live.now(), text)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import attrs
+from twisted.internet.defer import gatherResults
 
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.hosts import hosts_of
@@ -17,7 +18,7 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.oracle.disk_mirror import covers, describe
-from dynamo.sim.oracle.quiescent import QuiescentChecks
+from dynamo.sim.oracle.quiescent import FinalChecks
 
 TASKS = ("handoff", "antientropy", "tombstones")
 """The background tasks that are paused. The last one purges records that all owners hold."""
@@ -27,9 +28,6 @@ KEYS_MAX = 8
 
 STEP_S = 5.0
 """Longest duration of one step of a background task."""
-
-ANSWER_S = 15.0
-"""Time to wait for answers."""
 
 SOON_S = 1.0
 """Time in which a read repairs the owners. Anti-entropy would need ten seconds."""
@@ -46,12 +44,8 @@ class Asked:
     """The versions that the owners knew together before the read."""
 
 
-@attrs.define(eq=False)
-class RepairChecks:
+class RepairChecks(FinalChecks):
     """The test of read repair."""
-
-    rest: QuiescentChecks
-    """Gives access to the cluster and the clients."""
 
     paused: bool = False
     """True if every node has confirmed that its tasks are paused."""
@@ -63,13 +57,13 @@ class RepairChecks:
         another, so this waits for it.
         """
         self.paused = not self._refusing("pause")
-        self.rest.world.run_for(STEP_S)
+        self.world.run_for(STEP_S)
 
     def resume(self) -> None:
         """Let the paused tasks go on."""
         for node in self._refusing("resume"):
             if node in self._nodes():
-                self._broken("I15", f"{node} did not resume its paused background tasks")
+                self.broken("I15", f"{node} did not resume its paused background tasks")
 
     def mended(self, rows: Sequence[bytes]) -> None:
         """Read some of the rows whose owners differ, and check that this repairs them (I6).
@@ -82,10 +76,9 @@ class RepairChecks:
         if not asked:
             return
         answers = self._ask([(of.node, self._request(of)) for of in asked])
-        self.rest.world.run_for(SOON_S)
+        self.world.run_for(SOON_S)
         for of, answer in zip(asked, answers, strict=True):
-            if answer is not None:
-                self._judge(of, answer)
+            self._judge(of, answer)
 
     # Reads.
 
@@ -96,11 +89,11 @@ class RepairChecks:
         is one whose disk stands still. An owner with a corrupt row does not answer, and then the
         read is not judged. With versioning, a read is a scan, which leaves repairs to anti-entropy.
         """
-        found = self.rest.registry.locate(row)
+        found = self.registry.locate(row)
         if found is not None and versioning_of(found.bucket.properties):
             return False
-        owners, world = self.rest.owners(row), self.rest.world
-        mirrors = [self.rest.registry.mirrors.get(owner) for owner in owners]
+        owners, world = self.rest.owners(row), self.world
+        mirrors = [self.registry.mirrors.get(owner) for owner in owners]
         if any(mirror is None or row in mirror.held for mirror in mirrors):
             return False
         if any(world.hosts[owner].drive.stalled for owner in owners):
@@ -110,21 +103,21 @@ class RepairChecks:
 
     def _asked(self, row: bytes, node: str) -> Asked:
         """Return the read to send, with what the owners know now."""
-        registry, owners = self.rest.registry, self.rest.owners(row)
+        registry, owners = self.registry, self.rest.owners(row)
         known, latest = EMPTY, registry.is_latest(row)
         for owner in owners:
             known = known.merge(registry.mirrors[owner].records.get(row, EMPTY), latest=latest)
         return Asked(row, node, owners, known)
 
     def _request(self, of: Asked) -> bytes:
-        found = self.rest.registry.locate(of.row)
+        found = self.registry.locate(of.row)
         assert found is not None
-        return requests.on_object(b"GET", *found.place, {"r": str(len(of.owners))}, [])
+        return requests.on_object(b"GET", *found.file, {"r": str(len(of.owners))}, [])
 
     def _judge(self, of: Asked, answer: Response) -> None:
         """Check the owners after a read. If one of them did not answer in time, the read proves
         nothing."""
-        registry = self.rest.registry
+        registry = self.registry
         counted = answer.header(b"x-dynamo-replicas").split(", ")
         if not set(hosts_of(of.owners)) <= set(counted):
             return
@@ -132,9 +125,9 @@ class RepairChecks:
             has = registry.mirrors[owner].records.get(of.row, EMPTY)
             merged = has.merge(of.known, latest=registry.is_latest(of.row))
             if covers(has.context, of.known.context) and merged.has_same_versions(has):
-                self.rest.live.tally.held("I6")
+                self.held("I6")
                 continue
-            self._broken(
+            self.broken(
                 "I6",
                 f"{of.node} read {registry.told(of.row)} from all owners. Together they knew "
                 f"{describe(of.known)}, but {owner} still has {describe(has)}",
@@ -144,7 +137,7 @@ class RepairChecks:
 
     def _nodes(self) -> list[str]:
         """Return the running nodes that belong to the cluster."""
-        return [name for name in self.rest.world.running() if name in self.rest.world.present()]
+        return [name for name in self.world.running() if name in self.world.present()]
 
     def _refusing(self, word: str) -> list[str]:
         """Send a command for each task to all nodes. Return the nodes that did not confirm it."""
@@ -154,29 +147,20 @@ class RepairChecks:
             for task in TASKS
         ]
         answers = zip(work, self._ask(work), strict=True)
-        refusing = [node for (node, _), a in answers if a is None or a.status != 200]
+        refusing = [node for (node, _), a in answers if a.status != 200]
         return list(dict.fromkeys(refusing))
 
-    def _ask(self, work: Sequence[tuple[str, bytes]]) -> list[Response | None]:
-        """Send requests and return their answers, or None for a missing one. Virtual time passes.
+    def _ask(self, work: Sequence[tuple[str, bytes]]) -> list[Response]:
+        """Send requests at once and return their answers. Virtual time passes.
 
         A request is sent again if it went out on a connection from before the node's last start.
         """
-        answers: list[Response | None] = [None] * len(work)
-        schedule, clients = self.rest.world.schedule, self.rest.clients
+        answers: dict[int, Response] = {}
         left = list(range(len(work)))
         for _ in range(2):
-            waiting = set(left)
-
-            def got(answer: Response, number: int, waiting: set[int] = waiting) -> None:
-                answers[number] = answer
-                waiting.discard(number)
-
-            for number in left:
-                clients.ask(*work[number]).addCallback(got, number)
-            schedule.run_while(lambda waiting=waiting: bool(waiting), schedule.now + ANSWER_S)  # type: ignore[misc]
-            left = [n for n, answer in enumerate(answers) if answer is None or answer.stale]
-        return answers
-
-    def _broken(self, invariant: str, text: str) -> None:
-        self.rest.live.tally.broken(invariant, self.rest.live.now(), text)
+            got = self.world.schedule.wait(
+                gatherResults([self.clients.ask(*work[n]) for n in left])
+            )
+            answers.update(zip(left, got, strict=True))
+            left = [number for number in left if answers[number].stale]
+        return list(answers.values())

@@ -23,9 +23,10 @@ from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, describe
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.oracle.operations import OperationChecks, n_r_w, name
+from dynamo.sim.oracle.liveness import sees
+from dynamo.sim.oracle.operations import OperationChecks, keeps_siblings, n_r_w
 from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecks
-from dynamo.sim.world.history import Write
+from dynamo.sim.world.history import Write, path
 from dynamo.sim.world.world import World
 
 MARGIN_S = 0.3
@@ -106,8 +107,7 @@ class RingChecks:
         if layout.stage == "coming":
             # `look` adds the members that are down already.
             self._unseen.clear()
-            self._coming_at = self.world.schedule.now
-            self.moving.begins(self._coming_at)
+            self._coming_at = self.moving.before = self.world.schedule.now
             self.look()
         if layout.stage == "going" and before.stage == "coming":
             self._handed_over(layout)
@@ -135,7 +135,7 @@ class RingChecks:
         views = [view for view in views if _is_seen(view.name, views)]
         for member in layout.names():
             there = self.world.hosts[member].node is not None
-            if not there or not all(_sees(v, member) for v in views if v.name != member):
+            if not there or not all(sees(v, member) for v in views if v.name != member):
                 self._unseen.add(member)
 
     def rings(self) -> list[Ring]:
@@ -153,13 +153,10 @@ class RingChecks:
 
     def all_owners(self, row: bytes) -> tuple[str, ...]:
         """Return the owners of a row under all layouts that a node may still use."""
-        found: dict[str, None] = {}
         held = [self._held[n] for n in self.world.present() if n in self._held]
-        for layout in dict.fromkeys((self.latest, *held)):
-            for members in (layout.members, layout.second_members):
-                if members:
-                    found.update(dict.fromkeys(self._owners(self._ring(members), row)))
-        return tuple(found)
+        layouts = dict.fromkeys((self.latest, *held))
+        rings = [ring for each in layouts for ring in (each.members, each.second_members) if ring]
+        return tuple(dict.fromkeys(owner for ring in rings for owner in self.owners_by(ring, row)))
 
     def owners_by(self, members: tuple[RingMember, ...], row: bytes) -> tuple[str, ...]:
         """Return the owners of a row in a ring with these members."""
@@ -169,7 +166,7 @@ class RingChecks:
         found = self._registry.locate(row)
         if found is None or self._registry.is_gone(row):
             return ()
-        partition = ring.partition(found.bucket.bucket_id, found.place[1].encode())
+        partition = ring.partition(found.bucket.bucket_id, found.file[1].encode())
         return ring.ranking(partition)[: found.bucket.properties.n or 3]
 
     def _ring(self, members: tuple[RingMember, ...]) -> Ring:
@@ -224,14 +221,14 @@ class RingChecks:
 
     def _have_it(self, write: Write, have: set[str], excused: int, rings: list[Ring]) -> None:
         """Check that W owners in each of the rings have a write."""
-        for _, row in self._registry.rows(write.place):
+        for _, row in self._registry.rows(write.file):
             for ring in rings:
                 owners = self._owners(ring, row)
                 _, _, w = n_r_w(write.bucket, len(ring.hosts), w=write.w)
                 there = [owner for owner in owners if owner in have]
                 if owners and len(there) + excused < w:
                     self._broken(
-                        f"{write.id} of {name(write.place)} was acknowledged by {write.entry} with "
+                        f"{write.id} of {path(write.file)} was acknowledged by {write.entry} with "
                         f"W={w}. Of its owners {', '.join(owners)} in {self.latest.stage} layout "
                         f"{self.latest.version}, {', '.join(there) or 'nobody'} has it"
                     )
@@ -244,9 +241,9 @@ class RingChecks:
         Enough of its owners must have each write, so that R of them cannot miss it.
         """
         ring = self._ring(layout.members)
-        for place, writes in self.live.history.at.items():
-            if place[0] in BUCKETS and BUCKETS[place[0]].quorum == "strict":
-                n, r, w = n_r_w(place[0], len(ring.hosts))
+        for file, writes in self.live.history.at.items():
+            if file[0] in BUCKETS and BUCKETS[file[0]].quorum == "strict":
+                n, r, w = n_r_w(file[0], len(ring.hosts))
                 for v in causality.owed(writes):
                     if self._counts(v, r, w, n) and not v.replaced:
                         self._is_with(v, ring, r)
@@ -259,8 +256,8 @@ class RingChecks:
         """
         now, then = self._ring(coming.members), self._ring(coming.second_members)
         away = {*self._unseen, *self.live.spoiled}
-        for place, writes in self.live.history.at.items():
-            if place[0] not in BUCKETS or BUCKETS[place[0]].conflicts == "latest":
+        for file, writes in self.live.history.at.items():
+            if not keeps_siblings(file[0]):
                 continue
             for v in causality.owed(writes):
                 holders = self.live.holders(v) or ()
@@ -276,7 +273,7 @@ class RingChecks:
                     if any(owner not in away for owner in lacking):
                         self._broken(
                             f"reads switch after layout {coming.version}, but {', '.join(lacking)} "
-                            f"lacks {v.id} of {name(place)}, which {', '.join(owners)} have"
+                            f"lacks {v.id} of {path(file)}, which {', '.join(owners)} have"
                         )
                     else:
                         self.live.tally.held("I16")
@@ -294,7 +291,7 @@ class RingChecks:
                 continue
             self._broken(
                 f"reads switch with layout {self.latest.version}, but too few owners have {v.id} "
-                f"of {name(v.place)}, acknowledged at {v.ended:.3f} by {v.entry}. The owners are "
+                f"of {path(v.file)}, acknowledged at {v.ended:.3f} by {v.entry}. The owners are "
                 f"{', '.join(owners)}, and {', '.join(have) or 'nobody'} has it"
             )
 
@@ -334,7 +331,7 @@ class RingChecks:
                 dot = (row, version.actor, version.counter)
                 if write is None or write.outcome != "acked" or registry.holders(dot):
                     continue
-                if write not in causality.owed(self.live.history.at.get(write.place, [])):
+                if write not in causality.owed(self.live.history.at.get(write.file, [])):
                     continue
                 if registry.losses.was_lost(row, {version.actor: version.counter}):
                     continue
@@ -366,7 +363,7 @@ class RingChecks:
             layout = self._before.get(drive, NONE)
         if layout.stage != "steady" or not layout.version:
             return False
-        owners = self._owners(self._ring(layout.members), row)
+        owners = self.owners_by(layout.members, row)
         if not owners or drive in owners:
             return False
         for owner in owners:
@@ -396,15 +393,11 @@ class RingChecks:
                 )
 
     def _broken(self, text: str) -> None:
-        self.live.tally.broken("I16", self.live.now(), text)
+        self.live.broken("I16", text)
 
 
 def _is_seen(name: str, views: Sequence[ClusterView]) -> bool:
     """Return True if at least half of the other hosts believe that a member is up or suspect."""
     others = [view for view in views if host_of(view.name) != host_of(name)]
-    seeing = {host_of(view.name) for view in others if _sees(view, name)}
+    seeing = {host_of(view.name) for view in others if sees(view, name)}
     return 2 * len(seeing) >= len({host_of(view.name) for view in others})
-
-
-def _sees(view: ClusterView, name: str) -> bool:
-    return view.is_healthy(name) or view.is_doubtful(name)

@@ -97,9 +97,7 @@ class Losses:
         the version is excused. The tombstone may also be purged a little later, because the drive
         had agreed to that before. `was_revived` covers this case.
         """
-        shown = {(version.actor, version.counter) for version in old.versions}
-        again = {(v.actor, v.counter) for v in now.versions} - shown
-        self._revived[name, row] = self._revived.get((name, row), set()) | again
+        self._revived.setdefault((name, row), set()).update({*dots_of(now)} - {*dots_of(old)})
         for version in now.versions:
             if knows(old, version.actor, version.counter):
                 continue
@@ -137,7 +135,7 @@ class Losses:
         if gone:
             self.lost.setdefault(row, []).append(gone)
         for version in old.versions:
-            held = [m for m in self.mirrors.values() if m.holds(row, version)]
+            held = any(m.holds(row, version.actor, version.counter) for m in self.mirrors.values())
             write = self.history.by_etag.get(version.etag)
             if write is not None and not held:
                 self.unkeepable.add(write.id)

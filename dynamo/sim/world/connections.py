@@ -120,7 +120,7 @@ class _Greeting:
 
     def _passes(self, here: Machine, there: Machine) -> bool:
         path = self._network.path(here.ip, there.ip)
-        return not path.cut and self._network.schedule.now >= path.stalled_until
+        return not path.cut and not path.stalled
 
     def _arrive(self) -> None:
         near, there = self._near, self._there
@@ -162,14 +162,13 @@ class _Greeting:
             self._later(self.set_out)
 
     def _accepted(self) -> None:
-        far = self._near.far
         if self._waits(self._there, self._near.machine, self._accepted):
             return
         if self._passes(self._there, self._near.machine):
             self._near.reactor.soon(self._made)
-        elif far is not None and not self._later(self._accepted):
+        elif not self._later(self._accepted):
             # No SYN-ACK has reached the client, so the far end gives up the connection.
-            far.lost(ConnectionLost())
+            self._near.far.lost(ConnectionLost())
 
     def _later(self, act: Callable[[], None]) -> bool:
         """Call `act` after the next wait. Return False if all attempts are used up."""
@@ -180,17 +179,12 @@ class _Greeting:
 
     def _made(self) -> None:
         near = self._near
-        connector = near.connector
-        if connector is None:  # The client has given up meanwhile.
-            assert near.out is not None
-            near.out.send(RESET)
-            return
-        protocol = connector.buildProtocol(near.getPeer())
+        # Without a connector, the client has given up meanwhile.
+        protocol = near.connector and near.connector.buildProtocol(near.getPeer())
         if protocol is None:
-            assert near.out is not None
             near.out.send(RESET)
-            return
-        near.open(protocol)
+        else:
+            near.open(protocol)
 
 
 @implementer(IListeningPort)
@@ -238,7 +232,6 @@ class StreamPort:
         if self._machine.tcp.get(self._port) is self:
             protocol = self._factory.buildProtocol(end.getPeer())
         if protocol is None:
-            assert end.out is not None
             end.vanish()
             end.out.send(RESET)
         else:

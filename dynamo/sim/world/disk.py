@@ -2,7 +2,7 @@
 
 A `SimulatedDrive` holds the data and outlives the node. `SimulatedDrive.open` gives the node a
 `SimDisk`. This is a `dynamo.kernel.storage.disk.disk.Disk` that uses scheduled calls instead of
-threads. `disk_engine` and `disk_chunks` describe what remains of the tables and the chunk files
+threads. `memory_tables` and `disk_chunks` describe what remains of the tables and the chunk files
 after a kill or a power cut.
 
 All random numbers come from the `rng` that the drive is given. So the same seed and the same order
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from types import MappingProxyType
 from typing import Any
 
@@ -32,31 +32,6 @@ LATENCY_S = (0.0002, 0.002)
 """Shortest and longest time that an operation usually takes, in seconds."""
 RECORD_TABLES = ("records", "held")
 """The tables whose records `flip_record` may corrupt."""
-
-
-@attrs.frozen
-class DiskView:
-    """The contents of a drive."""
-
-    tables: StoreView
-    """A snapshot of the tables from the time when this view was made."""
-
-    chunks: Mapping[bytes, bytes]
-    """The chunks as they are now. Unlike the tables, they follow later changes."""
-
-    def get(self, table: str, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
-        return self.tables.get(table, key)
-
-    def scan(
-        self, table: str, start: bytes, stop: bytes | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [start, stop) with their values, in byte order. None means no end."""
-        return self.tables.scan(table, start, stop)
-
-    def keys(self, table: str, start: bytes) -> Iterator[bytes]:
-        """Yield the keys from `start` on in byte order, without reading their values."""
-        return (key for key, _ in self.scan(table, start))
 
 
 @attrs.frozen
@@ -136,7 +111,7 @@ class SimulatedDrive:
         self.bytes_max = bytes_max
         """Size of the drive in bytes, or None if it is unlimited."""
         self.counts: Counter[str] = Counter()
-        """Number of events by kind, for the report of a run. The kinds are:
+        """Number of events by kind, for tests. The kinds are:
 
         - "crash" and "kill"
         - "commit_kept", "chunk_kept" and "delete_kept": unsynced changes that survived
@@ -272,10 +247,7 @@ class SimulatedDrive:
 
     def wipe(self) -> None:
         """Delete the data directory. No node may use the drive."""
-        self._check_closed()
-        self._store.tables, self._store.number = Store().tables, 0
-        self._shelves.replace({})
-        self._shelves.temps.clear()
+        self._restore(DriveSnapshot(Store().tables, {}, 0))
         self.counts["wiped"] += 1
 
     def snapshot(self) -> DriveSnapshot:
@@ -286,12 +258,15 @@ class SimulatedDrive:
 
     def roll_back(self, snapshot: DriveSnapshot) -> None:
         """Replace the data directory by a copy, durably. No node may use the drive."""
+        self._restore(snapshot)
+        self.counts["rolled_back"] += 1
+
+    def _restore(self, snapshot: DriveSnapshot) -> None:
         self._check_closed()
         self._store.tables = {name: table.copy() for name, table in snapshot.tables.items()}
         self._store.number = snapshot.number
-        self._shelves.replace(dict(snapshot.chunks))
+        self._shelves.replace(snapshot.chunks)
         self._shelves.temps.clear()
-        self.counts["rolled_back"] += 1
 
     # For the oracle. Nothing here changes the drive, takes time or uses random numbers.
 
@@ -300,17 +275,9 @@ class SimulatedDrive:
         shelves = self._shelves
         return shelves.placed.get(digest) if digest in shelves.live else None
 
-    @property
-    def on_commit(self) -> Callable[[Changes], None] | None:
-        """A function that receives the changes of each commit that becomes visible and durable.
-
-        This can happen during a crash that the commit survives.
-        """
-        return self._store.on_commit
-
-    @on_commit.setter
-    def on_commit(self, call: Callable[[Changes], None] | None) -> None:
-        self._store.on_commit = call
+    def watch(self, on_commit: Callable[[Changes], None]) -> None:
+        """Hand over the changes of each commit that becomes durable, which may be in a crash."""
+        self._store.on_commit = on_commit
 
     @property
     def chunks_durable(self) -> Mapping[bytes, bytes]:
@@ -323,14 +290,14 @@ class SimulatedDrive:
         included."""
         return self._shelves.flipped
 
-    def durable(self) -> DiskView:
-        """Return the contents that a power cut would leave now if all unsynced changes were
-        lost."""
-        return DiskView(self._store.view(self._checker), self.chunks_durable)
+    @property
+    def chunks_written(self) -> Mapping[bytes, bytes]:
+        """The chunks that a running node sees."""
+        return MappingProxyType(self._shelves.live)
 
-    def written(self) -> DiskView:
-        """Return the contents that a running node sees."""
-        return DiskView(self._store.view(self._checker), MappingProxyType(self._shelves.live))
+    def view(self) -> StoreView:
+        """Return a snapshot of the tables. A node sees in them just what a power cut leaves."""
+        return self._store.view(self._checker)
 
     def _end_commit(self, survives: Callable[[], bool]) -> None:
         """Decide whether the commit in progress survives the end of the process.
@@ -353,7 +320,7 @@ class SimulatedDrive:
     def _bury(self) -> None:
         if self._disk is not None and not self._disk.closed:
             self._disk.engine.close()
-            self._disk.process.die()
+            self._disk.process.dead = True
             self.limbo.append(self._disk)
         self._disk = None
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from itertools import count
 from typing import Any
@@ -47,10 +47,7 @@ class ChunkChange:
     """The position among all changes of the drive."""
 
     when: float
-    """Virtual time of the change."""
-
     digest: bytes
-
     data: bytes | None
     """The new bytes, or None if the name was deleted."""
 
@@ -122,7 +119,7 @@ class ChunkFiles:
                 counts["torn"] += 1
         self.replace(self.durable)
 
-    def replace(self, stored: dict[bytes, bytes]) -> None:
+    def replace(self, stored: Mapping[bytes, bytes]) -> None:
         """Replace all chunks by these, durably."""
         stored = dict(stored)
         for place in (self.durable, self.live):
@@ -311,10 +308,7 @@ class SimChunks:
         self._process.later(self._process.pace.wake(), partial(self._answer, answer, result))
 
     def _answer(self, answer: Deferred[Any], result: Any) -> None:
-        if isinstance(result, Failure):
-            answer.errback(result)
-        else:
-            answer.callback(result)
+        answer.callback(result)  # A `Failure` goes to the errbacks.
         self._open -= 1
         self._look_for_the_end()
 

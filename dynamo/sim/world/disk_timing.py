@@ -79,6 +79,7 @@ class Process:
     def __init__(self, pace: DiskLatency, limbo: list[Any]) -> None:
         self.pace = pace
         self.dead = False
+        """If this is true, no more steps run."""
         self._limbo = limbo
         self._parked: list[Callable[[], None]] = []
 
@@ -86,7 +87,7 @@ class Process:
         """Run a step after `delay` seconds, or later if the disk is slow."""
         self.pace.scheduler.callLater(delay * self.pace.slow, self._take, step)
 
-    def read_memory(self, step: Callable[[], None]) -> None:
+    def read_memory(self, step: Callable[[], object]) -> None:
         """Run a step that only reads rows in memory. It takes as long as the shortest operation.
 
         A disk that is stalled does not hold it up.
@@ -101,10 +102,6 @@ class Process:
         parked, self._parked = self._parked, []
         for step in parked:
             self.pace.scheduler.callLater(0, self._take, step)
-
-    def die(self) -> None:
-        """Run no more steps from now on."""
-        self.dead = True
 
     def never(self) -> Deferred[Any]:
         """Return a Deferred that never fires, for a caller in a dead process."""
@@ -135,23 +132,17 @@ class SimPreloader(Preloader):
 
     @property
     def is_needed(self) -> bool:
-        """True while the disk is slow."""
         return self._process.pace.slow > 1 or self._process.pace.stalled
 
     @property
     def is_disk_read(self) -> bool:
-        """True if values count as missing in memory."""
         return self._process.pace.is_read
 
     def _read(self, call: Callable[[], T], /) -> Deferred[T]:
         if self._process.dead:
             return self._process.never()
         answer: Deferred[T] = Deferred()
-
-        def read() -> None:
-            run_here(call).chainDeferred(answer)
-
-        self._process.read_memory(read)
+        self._process.read_memory(lambda: run_here(call).chainDeferred(answer))
         return answer
 
 
@@ -197,7 +188,7 @@ class SimWriter:
             self._stopped = Deferred()
             self._look_for_the_end()
         waiter: Deferred[None] = Deferred()
-        self._stopped.addCallback(_pass_on, waiter)
+        self._stopped.addCallback(waiter.callback)
         return waiter
 
     def synced(self) -> float:
@@ -240,17 +231,10 @@ class SimWriter:
         self._waking = False
         while self._ended and not self._process.dead:
             answer, result = self._ended.popleft()
-            if isinstance(result, Failure):
-                answer.errback(result)
-            else:
-                answer.callback(result)
+            answer.callback(result)  # A `Failure` goes to the errbacks.
         self._look_for_the_end()
 
     def _look_for_the_end(self) -> None:
         idle = not (self._working or self._waking)
         if idle and self._stopped is not None and not self._stopped.called:
             self._stopped.callback(None)
-
-
-def _pass_on(result: None, waiter: Deferred[None]) -> None:
-    waiter.callback(None)

@@ -52,21 +52,17 @@ class SimEngine(DriveReader):
         return self.view()
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
-        """Run the jobs in order in one transaction. Return their outcomes."""
         if self.closed:
             raise StorageFault("The store is closed.")
         return commit_jobs(jobs, self._attempt)
 
     def number(self) -> int:
-        """Return the number of the last commit."""
         return self._store.number
 
     def bytes_used(self) -> int:
-        """Return the bytes of all keys and values."""
         return self._store.bytes_used()
 
     def close(self) -> None:
-        """Close the store. Its snapshots can no longer be read."""
         self.closed = True
 
     def hold(self) -> None:
@@ -83,26 +79,21 @@ class SimEngine(DriveReader):
     # All rows are in memory. Until a `load` they count as missing, so that nodes load rows too.
 
     def load(self, table: str, key: bytes) -> None:
-        """Remember that another thread has read a value."""
         self._loaded.add((table, key))
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        """Do nothing."""
         return TouchedPages(b"", 0, 0)
 
     def begin_read(self, table: str, key: bytes) -> int:
-        """Return 0 if another thread has read the value, and otherwise 1."""
         return int((table, key) not in self._loaded)
 
     def has_read(self, number: int) -> bool:
-        """Return True."""
         return True
 
     def give_back(self, table: str, key: bytes) -> None:
         """Do nothing."""
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
-        """Return True if another thread has read the value."""
         return (table, key) in self._loaded
 
     def pages(self, table: str) -> int:
@@ -110,7 +101,6 @@ class SimEngine(DriveReader):
         return 0
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        """Return the rest of the table."""
         return PageRun(b"", 1.0)
 
     def _attempt(self, jobs: Sequence[Job]) -> list[Any]:

@@ -12,7 +12,7 @@ snapshots are open, because each one only saves the rows that the commit replace
 from __future__ import annotations
 
 import weakref
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 
 from dynamo.errors import StorageFault
@@ -34,14 +34,6 @@ class Table:
         self.keys = sorted(self.values)
         self.bytes_used = sum(len(k) + len(v) for k, v in self.values.items())
 
-    def copy(self) -> Table:
-        """Return an independent copy."""
-        other = Table()
-        other.values = dict(self.values)
-        other.keys = list(self.keys)
-        other.bytes_used = self.bytes_used
-        return other
-
     def set(self, key: bytes, value: bytes | None) -> None:
         """Store `value`, or delete the key if `value` is None."""
         old = self.values.get(key)
@@ -56,10 +48,25 @@ class Table:
             del self.values[key]
             del self.keys[bisect_left(self.keys, key)]
 
-    def key_from(self, key: bytes, *, after: bool) -> bytes | None:
-        """Return the first key that is at least `key`, or greater if `after` is set."""
-        at = bisect_right(self.keys, key) if after else bisect_left(self.keys, key)
-        return self.keys[at] if at < len(self.keys) else None
+    def copy(self) -> Table:
+        return Table(self.values)
+
+    def scan_below(
+        self, rows: Rows, start: bytes, stop: bytes | None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in [start, stop) with their values, of which `rows` replace some.
+
+        Each key is looked up from the previous one, so writes meanwhile do not disturb this.
+        """
+        while True:
+            at = bisect_left(self.keys, start)
+            key = min([*self.keys[at : at + 1], *(k for k in rows if k >= start)], default=None)
+            if key is None or (stop is not None and key >= stop):
+                return
+            value = rows[key] if key in rows else self.values[key]
+            if value is not None:
+                yield key, value
+            start = key + b"\0"
 
 
 class MemoryTransaction(JournaledTransaction):
@@ -77,13 +84,7 @@ class MemoryTransaction(JournaledTransaction):
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys like `View.scan`. Writes meanwhile do not disturb it."""
-        key = self._key_from(table, start, after=False)
-        while key is not None and (stop is None or key < stop):
-            value = self.get(table, key)
-            if value is not None:
-                yield key, value
-            key = self._key_from(table, key, after=True)
+        return self._tables[table].scan_below(self.changes[table], start, stop)
 
     def growth(self) -> int:
         """Return by how many bytes the tables will grow."""
@@ -95,11 +96,6 @@ class MemoryTransaction(JournaledTransaction):
                 total += 0 if value is None else len(key) + len(value)
                 total -= 0 if old is None else len(key) + len(old)
         return total
-
-    def _key_from(self, table: str, key: bytes, *, after: bool) -> bytes | None:
-        changed = [k for k in self.changes[table] if k > key or (k == key and not after)]
-        stored = self._tables[table].key_from(key, after=after)
-        return min(changed if stored is None else [*changed, stored], default=None)
 
     def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
         old = self.get(table, key)
@@ -150,7 +146,6 @@ class Store:
         return sum(table.bytes_used for table in self.tables.values())
 
     def copy(self) -> dict[str, Table]:
-        """Return a copy of the tables."""
         return {name: table.copy() for name, table in self.tables.items()}
 
 
@@ -172,7 +167,6 @@ class StoreView:
         """The old values of the rows that later commits have changed, by table."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         self._check_open()
         rows = self.replaced.get(table)
         if rows is not None and key in rows:
@@ -183,23 +177,19 @@ class StoreView:
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys in [start, stop) with their values, in byte order. None means no end."""
-        held, after = self._tables[table], False
+        held = self._tables[table]
         at = bisect_left(held.keys, start)
         while table not in self.replaced:
             self._check_open()
             if at >= len(held.keys) or (stop is not None and held.keys[at] >= stop):
                 return
-            start, after = held.keys[at], True
-            yield start, held.values[start]
-            at += 1
-        # A commit has changed the table, so `at` may point to another row now. From here on, each
-        # key is looked up from the previous one.
-        key = self._key_from(table, start, after=after)
-        while key is not None and (stop is None or key < stop):
-            value = self.get(table, key)
-            if value is not None:
-                yield key, value
-            key = self._key_from(table, key, after=True)
+            key = held.keys[at]
+            yield key, held.values[key]
+            at, start = at + 1, key + b"\0"
+        # A commit has changed the table, so `at` may point to another row now.
+        for row in held.scan_below(self.replaced[table], start, stop):
+            self._check_open()
+            yield row
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         """Yield the keys from `start` on in byte order, without reading their values."""
@@ -215,11 +205,6 @@ class StoreView:
             kept = self.replaced.setdefault(name, {})
             for key in rows:
                 kept.setdefault(key, table.values.get(key))
-
-    def _key_from(self, table: str, key: bytes, *, after: bool) -> bytes | None:
-        kept = [k for k in self.replaced[table] if k > key or (k == key and not after)]
-        stored = self._tables[table].key_from(key, after=after)
-        return min(kept if stored is None else [*kept, stored], default=None)
 
     def _check_open(self) -> None:
         if self.reader.closed:

@@ -7,8 +7,7 @@ After `GIVE_UP_S` the sender learns that the connection is lost.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any, Literal, Protocol
 
@@ -60,8 +59,8 @@ class Link:
     cut: bool = False
     """True while nothing passes."""
 
-    stalled_until: float = 0.0
-    """Virtual time before which no stream data passes."""
+    stalled: bool = False
+    """True while no data of streams passes."""
 
     firewall: Literal["", "drop", "refuse"] = ""
     """What happens to the connections that this end opens. Those of the other end still work."""
@@ -122,12 +121,9 @@ class Machine:
         # While the process was paused, a call may have been cancelled, moved or held twice.
         held = [c for c in dict.fromkeys(self._held) if c.due and c.getTime() <= now]
         self._held.clear()
-        if self.network.rng.random() < READS_FIRST:
-            held.sort(key=lambda call: call.timed)
-        else:
-            held.sort(key=lambda call: not call.timed)
-        for call in held:
-            call.late(now)
+        timers_first = self.network.rng.random() >= READS_FIRST
+        for call in sorted(held, key=lambda call: call.timed != timers_first):
+            call.move(now)
 
     def end_process(self) -> None:
         """Remove everything that belonged to the process, because it has ended."""
@@ -178,8 +174,6 @@ class Network:
         self.trace = trace
         self.machines: dict[str, Machine] = {}
         """The machines by IP address."""
-        self.counts: Counter[str] = Counter()
-        """Number of disturbances by kind, such as "datagram_lost"."""
         self.names: dict[str, str] = {}
         """The IP addresses of the machines by name."""
         self._paths: dict[tuple[str, str], Link] = {}
@@ -207,10 +201,12 @@ class Network:
         ends = list(there)
         return [self.path(a, b) for a in here for b in ends if a != b]
 
+    def paths_both_ways(self, here: Sequence[str], there: Sequence[str]) -> list[Link]:
+        return self.paths(here, there) + self.paths(there, here)
+
     def open(self, path: Link) -> None:
         """Remove all blocks from a link, and deliver what waited."""
-        path.cut = path.holding = False
-        path.stalled_until = 0.0
+        path.cut = path.holding = path.stalled = False
         self.let_go(path)
         waiting, path.waiting = path.waiting, {}
         for pipe in waiting:
@@ -221,9 +217,6 @@ class Network:
         lost."""
         if len(path.held) < HELD_MAX:
             path.held.append(arrive)
-            self.counts["packet_held"] += 1
-        else:
-            self.counts["packet_lost"] += 1
 
     def let_go(self, path: Link) -> None:
         """Deliver the packets that a link has held back, in their order."""
@@ -236,18 +229,8 @@ class Network:
         """Give a machine power. If a link to it is not blocked, waiting stream data arrives."""
         machine.up = True
         for (_, there), path in self._paths.items():
-            if there == machine.ip and not path.cut and path.stalled_until <= self.schedule.now:
+            if there == machine.ip and not path.cut and not path.stalled:
                 self.open(path)
-
-    def stall(self, path: Link, seconds: float) -> None:
-        """Block streams on a link for some seconds. Datagrams still pass."""
-        path.stalled_until = self.schedule.now + seconds
-        self.schedule.callLater(seconds, self._unstall, path, path.stalled_until)
-
-    def _unstall(self, path: Link, until: float) -> None:
-        # Another stall may have begun meanwhile, which then ends later.
-        if path.stalled_until == until and not path.cut:
-            self.open(path)
 
     def delay(self, path: Link) -> float:
         """Draw the time that one packet takes, in seconds."""

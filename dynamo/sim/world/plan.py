@@ -7,6 +7,11 @@ their random numbers during the run.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+from math import inf
+from random import Random
+from typing import Any
+
 import attrs
 
 LASTING_S = 100.0
@@ -24,7 +29,6 @@ class Operation:
     """Time when the operation begins, in seconds after the cluster is ready."""
 
     client: int
-    """The number of the client."""
 
     kind: str
     """A word from `dynamo.sim.clients.workload.KINDS`."""
@@ -57,8 +61,16 @@ class Operation:
     of: int = 0
     """Number of the write that this operation sends again after it has ended, or 0."""
 
+    @property
+    def file(self) -> tuple[str, str]:
+        return (self.bucket, self.key)
 
-@attrs.frozen(kw_only=True)
+    def count(self, option: str) -> int | None:
+        """Return the option "r" or "w", if there is one."""
+        return int(self.options[option]) if option in self.options else None
+
+
+@attrs.frozen
 class PlannedFault:
     """A fault that the simulator injects."""
 
@@ -76,6 +88,13 @@ class PlannedFault:
 
     amount: float = 0.0
     """Strength of the fault. It is a share, a factor or a time, depending on the kind."""
+
+
+def rounded_fault(
+    at: float, kind: str, targets: Iterable[str], seconds: float, amount: float = 0.0
+) -> PlannedFault:
+    """Return a fault with numbers that are short enough to read."""
+    return PlannedFault(round(at, 3), kind, tuple(targets), round(seconds, 3), round(amount, 6))
 
 
 @attrs.frozen(kw_only=True)
@@ -107,7 +126,6 @@ class Plan:
     """Number of hosts."""
 
     clients: int
-    """Number of clients."""
 
     seconds: float
     """Length of the run in seconds. After it, everything is repaired and the oracle checks the
@@ -126,3 +144,26 @@ class Plan:
 
     room: int = 1
     """The number of processes that a host may get during the run."""
+
+
+class Script:
+    """A part of a plan while it is drawn. Its operations are numbered from `first`."""
+
+    def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int = 1) -> None:
+        self.rng, self.names, self.clients, self._first = rng, names, clients, first
+        self.operations: list[Operation] = []
+        self.faults: list[PlannedFault] = []
+
+    def add(self, at: float, kind: str, **fields: Any) -> int:
+        """Add an operation, and return its number."""
+        number = self._first + len(self.operations)
+        self.operations.append(Operation(number=number, at=max(at, 0.0), kind=kind, **fields))
+        return number
+
+    def any_client(self) -> int:
+        return self.rng.randrange(self.clients)
+
+
+def in_order(operations: Iterable[Operation], seconds: float = inf) -> tuple[Operation, ...]:
+    """Return the operations that begin before `seconds`, in order of time."""
+    return tuple(sorted((o for o in operations if o.at < seconds), key=lambda o: (o.at, o.number)))

@@ -37,11 +37,11 @@ current: list[str] = [""]
 """Its only element is the name of the machine whose process runs now, or "". Log lines show it."""
 
 
-def take_turn(machine: Machine, act: Callable[..., Any], *a: Any, **kw: Any) -> None:
-    """Run `act` as the process of `machine`. Like a reactor, log an exception and go on."""
+def take_turn(machine: Machine, call: Call) -> None:
+    """Run a call as the process of `machine`. Like a reactor, log an exception and go on."""
     before, current[0] = current[0], machine.name
     try:
-        act(*a, **kw)
+        call.act(*call.arguments, **call.keywords)
     except Exception:
         log.failure("Unhandled error in an event")
     finally:
@@ -59,17 +59,15 @@ class Threads:
         self._schedule = machine.network.schedule
 
     def seconds(self) -> float:
-        """Return the virtual time."""
         return self._schedule.now
 
     def callLater(self, delay: float, act: Callable[..., Any], /, *arguments: Any) -> Call:
-        """Schedule a call, as a reactor does."""
         return self._schedule.call(delay, self, act, arguments)
 
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused, the call waits."""
         if not self._machine.holds(call):
-            take_turn(self._machine, call.act, *call.arguments, **call.keywords)
+            take_turn(self._machine, call)
 
 
 @implementer(IHostnameResolver)
@@ -146,7 +144,7 @@ class Reactor:
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused or busy, the call waits."""
         if not self.dead and self.machine.admits(call):
-            take_turn(self.machine, call.act, *call.arguments, **call.keywords)
+            take_turn(self.machine, call)
 
     # Network.
 
@@ -158,12 +156,7 @@ class Reactor:
         return made
 
     def connectTCP(
-        self,
-        host: str,
-        port: int,
-        factory: Any,
-        timeout: float = 30.0,
-        bindAddress: Any = None,
+        self, host: str, port: int, factory: Any, timeout: float = 30.0, bindAddress: Any = None
     ) -> Connector:
         made = Connector(self, host, port, factory, timeout)
         made.connect()

@@ -8,12 +8,15 @@ run in the order in which they were scheduled. So a run depends on nothing but i
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from heapq import heapify, heappop, heappush
-from typing import Any
+from itertools import count
+from typing import Any, TypeVar
 
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
 START_S = 1000.0
@@ -22,6 +25,11 @@ unset value."""
 
 DEBRIS_MIN = 10_000
 """The queue is cleaned up only if it has more void entries than this."""
+
+WAIT_MAX_S = 3600.0
+"""Longest time that `Schedule.wait` takes. Clients give up by themselves long before."""
+
+T = TypeVar("T")
 
 
 @implementer(IDelayedCall)
@@ -76,18 +84,15 @@ class Call:
         self._schedule.forget(self)
 
     def reset(self, secondsFromNow: float) -> None:
-        self._move(self._schedule.now + secondsFromNow)
+        self._check()
+        self.move(self._schedule.now + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:
-        self._move(self._time + secondsLater)
-
-    def late(self, now: float) -> None:
-        """Run the call at `now`, because its process was paused when it was due."""
-        self._time = now
-        self._schedule.put(self)
-
-    def _move(self, time: float) -> None:
         self._check()
+        self.move(self._time + secondsLater)
+
+    def move(self, time: float) -> None:
+        """Let the call run at another time."""
         self._time = time
         self._schedule.put(self)
 
@@ -107,11 +112,10 @@ class Schedule:
         self.turn = 0
         """Number of calls that have run."""
         self._heap: list[tuple[float, int, Call]] = []
-        self._number = 0
+        self._numbers = count()
         self._debris = 0
 
     def seconds(self) -> float:
-        """Return the virtual time."""
         return self.now
 
     def callLater(self, delay: float, act: Callable[..., Any], *a: Any, **kw: Any) -> Call:
@@ -130,14 +134,12 @@ class Schedule:
         runs it."""
         time = self.now + delay
         made = Call(self, time, owner, act, arguments, keywords or {})
-        self._number += 1
-        heappush(self._heap, (time, self._number, made))
+        heappush(self._heap, (time, next(self._numbers), made))
         return made
 
     def put(self, call: Call) -> None:
         """Put a call into the queue at its time. An earlier entry of the same call becomes void."""
-        self._number += 1
-        heappush(self._heap, (call.getTime(), self._number, call))
+        heappush(self._heap, (call.getTime(), next(self._numbers), call))
 
     def forget(self, call: Call) -> None:
         """Free what a cancelled call refers to. Remove all void entries if they are most of the
@@ -159,10 +161,8 @@ class Schedule:
 
     def run_until(self, end: float) -> None:
         """Run all calls that are due by `end`. Then set the time to `end`."""
-        heap = self._heap
-        while heap and heap[0][0] <= end:
+        while self._heap and self._heap[0][0] <= end:
             self._step()
-            heap = self._heap
         self.now = max(self.now, end)
 
     def run_while(self, wanted: Callable[[], bool], end: float) -> bool:
@@ -176,6 +176,21 @@ class Schedule:
                 return False
             self._step()
         return True
+
+    def wait(self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
+        """Run calls until `work` has ended. Return its result, or raise its error."""
+        got: list[Any] = []
+        ensureDeferred(work).addBoth(got.append)
+        if not self.run_while(lambda: not got, self.now + WAIT_MAX_S):
+            raise TimeoutError(f"No result after {WAIT_MAX_S:g} simulated seconds.")
+        if isinstance(got[0], Failure):
+            got[0].raiseException()
+        result: T = got[0]
+        return result
+
+    def spawn(self, work: Deferred[Any] | Coroutine[Any, Any, Any]) -> None:
+        """Let `work` go on by itself. Its error is one of the simulator, so it ends the run."""
+        ensureDeferred(work).addErrback(lambda f: self.callLater(0.0, f.raiseException))
 
     def _step(self) -> None:
         time, _, call = heappop(self._heap)

@@ -39,6 +39,11 @@ class TcpEndpoint:
     # here.
     SEND_LIMIT = bufferSize = 64 * 1024
 
+    far: TcpEndpoint
+    """The other end of the connection. Like `out`, it exists from `join` on."""
+    out: Pipe
+    """The direction from this end to the other one."""
+
     def __init__(self, reactor: SocketOwner, here: IPv4Address, there: IPv4Address) -> None:
         self.reactor = reactor
         self.machine: Machine = reactor.machine
@@ -55,10 +60,6 @@ class TcpEndpoint:
         self._was_reset = False
         """True if the `FIN` in the inbox stands for a reset by the far end."""
         self.disconnecting = False
-        self.far: TcpEndpoint | None = None
-        """The other end of the connection."""
-        self.out: Pipe | None = None
-        """The direction from this end to the other one."""
         self.unread = 0
         """Bytes that have arrived here and that the protocol has not received yet."""
         self._inbox: list[Any] = []
@@ -96,8 +97,7 @@ class TcpEndpoint:
         self.machine.ends.pop(self, None)
         self._inbox.clear()
         self.unread = 0
-        if self.far is not None and self.far.out is not None:
-            self.far.out.widen()
+        self.far.out.widen()
 
     def lost(self, error: Exception) -> None:
         """End the connection with an error. The protocol learns of it in its next turn."""
@@ -116,18 +116,15 @@ class TcpEndpoint:
         producer, self._producer = self._producer, None
         if producer is not None:
             producer.stopProducing()
-        protocol = self.protocol
         if self.network.trace.on:
-            what = type(error).__name__
-            self.network.trace.add(
-                self.machine.name, f"tcp {self._label()} is over for this side: {what}"
-            )
-        if self.connector is not None:
-            # Twisted also informs the protocol first, and then the connector.
-            protocol.connectionLost(reason)
-            self.connector.connectionLost(reason)
-        else:
-            protocol.connectionLost(reason)
+            here, there = self._here, self._there
+            text = f"tcp {here.host}:{here.port}-{there.host}:{there.port} is over for this side"
+            self.network.trace.add(self.machine.name, f"{text}: {type(error).__name__}")
+        # Twisted also informs the protocol first, and then the connector.
+        connector = self.connector
+        self.protocol.connectionLost(reason)
+        if connector is not None:
+            connector.connectionLost(reason)
 
     def failIfNotConnected(self, error: Exception) -> None:
         """Fail the attempt to connect, because it timed out or was cancelled."""
@@ -168,16 +165,15 @@ class TcpEndpoint:
                 self._refuse()
             return
         if self.network.trace.on and isinstance(what, bytes):
-            text = stream_text(what)
-            if text:
-                self.network.trace.add(self.machine.name, f"tcp < {self.far_machine.name} {text}")
+            text = f"tcp < {self.far_machine.name} {stream_text(what)}"
+            self.network.trace.add(self.machine.name, text)
         self._inbox.append(what)
         if self.connected and self._reading and len(self._inbox) == 1:
             self.reactor.soon(self._read)
 
     def _refuse(self) -> None:
         """Answer a segment for a connection that no longer exists on this machine."""
-        if self.machine.up and self.out is not None:
+        if self.machine.up:
             self.out.drop()
             self.out.send(RESET)
 
@@ -217,9 +213,8 @@ class TcpEndpoint:
     def _make_room(self) -> None:
         """Let the far end go on if it waited until this end had read."""
         far = self.far
-        if far is not None and far.out is not None:
-            far.out.widen()
-        if far is not None and far._told_full and self.unread < WINDOW_BYTES // 2:
+        far.out.widen()
+        if far._told_full and self.unread < WINDOW_BYTES // 2:
             back = self.network.delay(self.network.path(self.machine.ip, far.machine.ip))
             self.network.later(back, far.has_room)
 
@@ -260,8 +255,6 @@ class TcpEndpoint:
         assert isinstance(data, bytes | bytearray | memoryview), type(data)
         if not data or not self.connected or self._write_closed or self.reactor.dead:
             return
-        assert self.out is not None
-        assert self.far is not None
         self.out.write(bytes(data))
         if self._producer is not None and not self._told_full and self._under_way() > WINDOW_BYTES:
             self._told_full = True
@@ -273,8 +266,6 @@ class TcpEndpoint:
 
     def _under_way(self) -> int:
         """Return how many bytes are sent and not read yet."""
-        assert self.out is not None
-        assert self.far is not None
         flying = sum(sum(map(len, w)) for _, w in self.out.queue if isinstance(w, list))
         return flying + self.far.unread
 
@@ -327,14 +318,12 @@ class TcpEndpoint:
 
     def _close(self) -> None:
         if self.connected:
-            assert self.out is not None
             if not self._write_closed:
                 self.out.send(FIN)
             self._lose(ConnectionDone())
 
     def loseWriteConnection(self) -> None:
         if self.connected and not self._write_closed:
-            assert self.out is not None
             self._write_closed = True
             self.out.send(FIN)
             half = IHalfCloseableProtocol(self.protocol, None)
@@ -343,7 +332,6 @@ class TcpEndpoint:
 
     def abortConnection(self) -> None:
         if self.connected and not self.reactor.dead:
-            assert self.out is not None
             self.disconnecting = True
             self.out.abandon()
             self.out.send(RESET)
@@ -369,6 +357,3 @@ class TcpEndpoint:
 
     def getTcpKeepAlive(self) -> bool:
         return False
-
-    def _label(self) -> str:
-        return f"{self._here.host}:{self._here.port}-{self._there.host}:{self._there.port}"

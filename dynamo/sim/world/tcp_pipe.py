@@ -103,7 +103,7 @@ class Pipe:
             return
         network, path = self.network, self.path
         is_blocked = path.cut or (path.firewall and self.sink.is_server)
-        if is_blocked or network.schedule.now < path.stalled_until or not self.sink.machine.up:
+        if is_blocked or path.stalled or not self.sink.machine.up:
             self._wait()
             return
         what = self.queue[0][1]
@@ -130,7 +130,6 @@ class Pipe:
         network = self.network
         if len(data) > 1 and network.rng.random() < SPLIT:
             cut = network.rng.randrange(1, len(data))
-            network.counts["segment_split"] += 1
             self.queue.insert(0, (network.schedule.now + network.delay(self.path), [data[cut:]]))
             data = data[:cut]
         self.sink.arrived(data)
@@ -139,7 +138,6 @@ class Pipe:
         self.path.waiting[self] = None
         if self._blocked_since < 0:
             self._blocked_since = self.network.schedule.now
-            self.network.counts["segment_held"] += 1
             self.network.later(GIVE_UP_S, self._give_up, self._blocked_since)
 
     def go_on(self, seconds: float) -> None:

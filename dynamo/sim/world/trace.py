@@ -23,7 +23,6 @@ class Trace:
         self._began = seconds()
         self._write = write
         self._hash = hashlib.sha256()
-        self.lines = 0
 
     def add(self, who: str, what: str) -> None:
         """Record an event. `who` names a machine, or a part of the simulator.
@@ -35,7 +34,6 @@ class Trace:
         past = self._seconds() - self._began
         line = f"{int(past // 60):02d}:{past % 60:09.6f} {who:<8} {what}"
         self._hash.update(line.encode() + b"\n")
-        self.lines += 1
         if self._write is not None:
             self._write(line)
 

@@ -65,18 +65,13 @@ class DatagramPort:
         if network.trace.on:
             name = network.machines[host].name
             network.trace.add(self._machine.name, f"udp > {name} {datagram_text(packet)}")
-        if path.cut:
-            network.counts["datagram_cut"] += 1
-            return
-        if path.loss and network.rng.random() < path.loss:
-            network.counts["datagram_lost"] += 1
+        if path.cut or (path.loss and network.rng.random() < path.loss):
             return
         if path.holding:
             network.hold(path, partial(self._arrive, packet, addr))
             return
         network.later(network.delay(path), self._arrive, packet, addr)
         if path.twice and network.rng.random() < path.twice:
-            network.counts["datagram_twice"] += 1
             # The second copy takes longer, so that later datagrams can overtake it.
             network.later(network.delay(path) * 3, self._arrive, packet, addr)
 
@@ -93,7 +88,6 @@ class DatagramPort:
         """
         size = len(packet) + PACKET_BYTES
         if self._kept + size > BUFFER_BYTES:
-            self._network.counts["datagram_unread"] += 1
             return
         self._kept += size
         self._reactor.soon(self._hand_over, packet, sender)

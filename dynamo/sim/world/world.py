@@ -19,6 +19,7 @@ of the whole host is one of all its `processes_of`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from functools import partial
 from random import Random
 from typing import Any
@@ -36,7 +37,7 @@ from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
 from dynamo.sim.world.open_node import OpenNode
 from dynamo.sim.world.reactor import Reactor, Threads, current
-from dynamo.sim.world.schedule import Schedule, WallClock
+from dynamo.sim.world.schedule import START_S, Schedule, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
 from dynamo.sim.world.trace import Trace
 
@@ -63,10 +64,8 @@ class Host:
     """The configuration that the node reads when it starts."""
 
     node: OpenNode | None = None
-    """The running node, or None."""
-
     reactor: Reactor | None = None
-    """The reactor of the running node, or None."""
+    """Both are None while no node runs."""
 
     starts: int = 0
     """Number of starts so far."""
@@ -100,8 +99,6 @@ class World:
         self.trace = Trace(self.schedule.seconds, write, on=traced)
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
         self.hosts: dict[str, Host] = {}
-        self.began = self.schedule.now
-        """Virtual time at which this world was made."""
         self.calm_since: float | None = self.schedule.now
         """Virtual time since which no fault is active, or None while one is."""
         self._settings = settings or {}
@@ -135,9 +132,7 @@ class World:
         )
         # Real clocks are a little wrong even if they are synchronized.
         error = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
-        wall = WallClock(self.schedule, error)
-        config = self._config(name, ip)
-        return Host(name, machine, drive, wall, config)
+        return Host(name, machine, drive, WallClock(self.schedule, error), self._config(name, ip))
 
     def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
@@ -148,10 +143,7 @@ class World:
         elif self.changing and self.hosts:
             known = [member for member in self.members if member in self.hosts and is_first(member)]
             seeds = [self.hosts[n].machine.ip for n in known if n != name] or seeds
-        sections: dict[str, Any] = {
-            section: dict(given) if isinstance(given, dict) else given
-            for section, given in self._settings.items()
-        }
+        sections = deepcopy(self._settings)
         sections.setdefault("cluster", {}).update(
             name=CLUSTER, seeds=[f"{seed}:{CLUSTER_PORT}" for seed in seeds]
         )
@@ -165,6 +157,9 @@ class World:
     def client_machine(self, name: str, number: int) -> Machine:
         """Add a machine for a client. `number` determines its address."""
         return self.network.machine(name, f"10.1.0.{number}")
+
+    def address(self, name: str, port: int = API_PORT) -> tuple[str, int]:
+        return self.hosts[name].machine.ip, port
 
     def processes_of(self, host: str) -> tuple[str, ...]:
         """Return the names of all machines of a host, in use or not."""
@@ -206,7 +201,7 @@ class World:
         host.starts += 1
         host.reactor = Reactor(host.machine)
         rng = Random(f"{self.seed}:node:{name}:{host.starts}")
-        if self.changing and self.schedule.now > self.began:
+        if self.changing and self.elapsed():
             # By now an operator would list the current members as seeds. This writes them to the
             # file.
             self.reweigh(name, host.config.node.weight)
@@ -270,7 +265,6 @@ class World:
         self._end(host)
 
     def cut_power(self, name: str) -> None:
-        """Cut the power of a node's machine."""
         self.trace.add(name, "loses power")
         host = self.hosts[name]
         host.machine.up = False
@@ -285,20 +279,18 @@ class World:
         host.reactor.end()
         host.node = host.reactor = None
         for end in list(machine.ends):
-            if machine.up and end.out is not None:
+            if machine.up:
                 end.out.send(FIN)
-            elif end.out is not None:
+            else:
                 # Without power, nothing arrives but what the network has already.
                 end.out.abandon()
             end.vanish()
         machine.end_process()
 
     def running(self) -> list[str]:
-        """Return the names of the running nodes."""
         return [name for name, host in self.hosts.items() if host.node is not None]
 
     def node(self, name: str) -> OpenNode:
-        """Return the running node with this name."""
         node = self.hosts[name].node
         assert node is not None, f"{name} is not running"
         return node
@@ -306,3 +298,16 @@ class World:
     def run_for(self, seconds: float) -> None:
         """Let this much virtual time pass."""
         self.schedule.run_until(self.schedule.now + seconds)
+
+    def run_until(self, is_done: Callable[[], object], step_s: float, most_s: float) -> bool:
+        """Let time pass in steps until `is_done()`. Return False if that takes too long."""
+        end = self.schedule.now + most_s
+        while not is_done():
+            if self.schedule.now >= end:
+                return False
+            self.run_for(step_s)
+        return True
+
+    def elapsed(self) -> float:
+        """Return the virtual seconds since this world was made."""
+        return self.schedule.now - START_S

@@ -18,9 +18,9 @@ from dynamo.kernel.repair.index_retention import (
 from dynamo.kernel.storage.disk.engine import TouchedPages
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.runtime.worker_threads import run_here
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import build_records, now
+from tests.support.memory_chunks import MemoryChunks
 
 
 class PagedEngine(MemoryEngine):

@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 from dynamo.kernel.repair.packing import Packing
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.disk import BUCKET_ID, build_records, now, record
+from tests.support.memory_chunks import MemoryChunks
 
 KEYS = 3000
 

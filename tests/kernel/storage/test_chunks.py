@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.memory_chunks import MemoryChunks
+from tests.support.memory_chunks import MemoryChunks
 from tests.support.sim_disk import WaitingChunks, step
 
 Damage = Callable[[bytes, bytes], None]

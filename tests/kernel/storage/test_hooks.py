@@ -8,9 +8,9 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs, proposal_rows
 from dynamo.kernel.storage.records.hooks import RecordChange
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, now, record
+from tests.support.memory_chunks import MemoryChunks
 
 
 class KeyLog:

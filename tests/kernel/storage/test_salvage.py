@@ -24,9 +24,9 @@ from dynamo.kernel.storage.salvage import replacement
 from dynamo.kernel.storage.salvage.inspection import inspect
 from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.damage import BUCKET, damage_at_random, fill_store, overwrite, page_with
 from tests.support.disk import build_records
+from tests.support.memory_chunks import MemoryChunks
 
 History = dict[bytes, list[Record]]
 EPOCH = 123_456_789

@@ -1,0 +1,73 @@
+"""Tells which nodes are up and see each other. Some promises hold only while all do."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.sim.world.history import BucketChange
+from dynamo.sim.world.world import World
+
+
+@attrs.define(eq=False)
+class NodeViews:
+    """The nodes of a world, as they see each other."""
+
+    world: World
+    well_since: float | None = None
+    """Time since which `is_well` was true at every look. None if it was false at the last one."""
+    whole_since: float | None = None
+    """The same for `is_whole`."""
+
+    def look(self) -> None:
+        """Update the two times. Call this often."""
+        now = self.world.schedule.now
+        self.well_since = (self.well_since or now) if self.is_well() else None
+        self.whole_since = (self.whole_since or now) if self.is_whole() else None
+
+    def is_well(self, entry: str = "") -> bool:
+        """Return True if all nodes are up and see each other, even if one still recovers its disk.
+
+        `entry` must see them too. It may have left the ring without having heard of that.
+        """
+        names = self.world.present()
+        nodes = [self.world.hosts[name].node for name in ([*names, entry] if entry else names)]
+        return all(n and n.view.joined and all(map(n.view.is_healthy, names)) for n in nodes)
+
+    def is_whole(self, away: Sequence[str] = ()) -> bool:
+        """Return True if all nodes are up, see each other, and have recovered lost disks.
+
+        The nodes `away` do not count, and nobody may see them.
+        """
+        names = self.world.present()
+        return all(
+            node is not None
+            and node.view.joined
+            and not node.node_state.refilling
+            and all(node.view.is_healthy(name) == (name not in away) for name in names)
+            for node in (self.world.hosts[name].node for name in names if name not in away)
+        )
+
+    def is_away(self, name: str, other: str) -> bool:
+        """Return True if the node `name` believes that the other one is down."""
+        node = self.world.hosts[name].node
+        return node is not None and not sees(node.view, other)
+
+    def serves(self, name: str, since: float) -> bool:
+        """Return True if the node belongs to the cluster and was first started before `since`."""
+        at = self.world.since.get(name)
+        return at is not None and at <= since and name not in self.world.absent
+
+    def is_outdated(self, name: str, change: BucketChange) -> bool:
+        """Return True if a node neither knows a change nor asks the others before it serves."""
+        node = self.world.hosts[name].node
+        if node is None or node.view.peers.unmet or node.view.gossip.is_mute:
+            return False
+        return node.buckets.get(change.bucket).is_there == change.deletes
+
+
+def sees(view: ClusterView, name: str) -> bool:
+    """Return True if a node believes that a member is up or suspect."""
+    return view.is_healthy(name) or view.is_doubtful(name)

@@ -1,0 +1,237 @@
+"""All checks of a run, and the order in which they come.
+
+    oracle = Oracle(world, history, tally, clients)  # before any node starts
+    ...  # the run
+    oracle.settle()  # after all faults have ended
+
+Some checks run at each commit, acknowledgement and read. `Oracle.settle` runs the others, when the
+cluster has come to rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.sim.clients.clients import Clients
+from dynamo.sim.clients.workload import APART_KEYS
+from dynamo.sim.oracle.buckets import BucketChecks
+from dynamo.sim.oracle.disk_registry import DiskRegistry
+from dynamo.sim.oracle.exact import ExactChecks
+from dynamo.sim.oracle.feeds import FeedChecks
+from dynamo.sim.oracle.listings import ListingChecks
+from dynamo.sim.oracle.liveness import NodeViews
+from dynamo.sim.oracle.merkle import TreeChecks
+from dynamo.sim.oracle.operations import OperationChecks
+from dynamo.sim.oracle.pending_hints import PendingHintChecks
+from dynamo.sim.oracle.quiescent import QuiescentChecks
+from dynamo.sim.oracle.read_repair import RepairChecks
+from dynamo.sim.oracle.ring_changes import RingChecks
+from dynamo.sim.oracle.versions import VersionChecks
+from dynamo.sim.world.history import History
+from dynamo.sim.world.schedule import EPOCH_S, START_S
+from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.world import World
+
+SETTLE_S = 120.0
+"""Time in which the cluster must come to rest."""
+
+STEP_S, SOON_S = 1.0, 0.02
+"""Steps in which virtual time passes until the cluster is at rest, and until all nodes see each
+other. The second one is short, because hints are delivered soon afterwards."""
+
+WHOLE_S = 15.0
+"""Time that the nodes get to notice who is up. If it is not enough, the checks that depend on it
+are skipped."""
+
+STAMP_S = 0.002
+"""Time by which two writes may differ and still have stamps in either order."""
+
+LOOK_S = 0.25
+"""Time between two looks at the rings and the Merkle trees."""
+
+
+class Oracle:
+    """All checks of one run. `hints_alone` is True if anti-entropy never runs."""
+
+    def __init__(
+        self,
+        world: World,
+        history: History,
+        tally: Tally,
+        clients: Clients,
+        *,
+        hints_alone: bool = False,
+    ) -> None:
+        self.world, self._clients, self._nodes = world, clients, NodeViews(world)
+        drives = {name: host.drive for name, host in world.hosts.items()}
+        self.registry = DiskRegistry(history, tally, world.elapsed, drives)
+        self.live = history.watcher = OperationChecks(
+            history, self.registry, tally, self._nodes, len(world.counts)
+        )
+        self.rings = RingChecks(world, self.live)
+        self._trees = TreeChecks(self.rings)
+        self._rest = QuiescentChecks(
+            world, self.live, clients, rings=self.rings, hints_alone=hints_alone
+        )
+        self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
+        self.registry.owners, self.registry.away = self.rings.owners, self._nodes.is_away
+        self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
+        self.live.tokens = ContextTokens(lambda: [self.layout().shared_key])
+        self.reads_mend = True
+        """True if `settle` tests read repair. If not, it reads some keys later, so that reads do
+        not hide faults of anti-entropy."""
+
+        self._clock_errors = (0.0, 0.0)
+        """The lowest and the highest error of any wall clock so far, in seconds."""
+
+        self._unequal: dict[bytes, None] = {}
+        """Rows whose owners differed at the last comparison."""
+
+        for name in world.present():
+            self.joins(name)
+        world.schedule.callLater(LOOK_S, self._look)
+
+    def spoiled(self, name: str, knowing: bool = False) -> None:
+        """Record that a drive lost or damaged durable data, was wiped, or was put back to an old
+        state.
+
+        Data that only this drive had is excused from now on. `knowing` is True if the node finds
+        the damage by a checksum. It must then ask other owners before it answers, so its reads are
+        not excused.
+        """
+        if name not in self.registry.mirrors:
+            return  # The node has left the ring, so its data does not matter any more.
+        self.live.spoiled[name] = self.world.schedule.now
+        if not knowing:
+            self.live.emptied[name] = self.world.schedule.now
+        self.live.damaged[name] = self.world.hosts[name].starts
+        self.registry.reread(name, self.world.hosts[name].drive.view())
+
+    def layout(self) -> Layout:
+        """Return the newest layout that any drive has adopted."""
+        return self.rings.latest
+
+    def joins(self, name: str) -> None:
+        """Follow a machine that joins the cluster with an empty drive."""
+        self.world.hosts[name].drive.watch(self.registry.watch(name))
+
+    def goes(self, name: str) -> None:
+        """Stop following a node that is in no ring, and check that it takes nothing along."""
+        self.rings.departed(name)
+
+    def serves(self, text: str) -> None:
+        """Report that a node serves requests although it is in no ring."""
+        self.live.broken("I16", text)
+
+    def lags(self, row: bytes) -> bool:
+        """Return True if the row belongs to a key that was written during a partition, and its
+        owners still differ.
+
+        Faults prefer to damage such rows.
+        """
+        found = self.registry.locate(row)
+        known = found is not None and found.file[1].startswith(APART_KEYS)
+        return known and bool(self._rest.unequal([row]))
+
+    def settled(self) -> bool:
+        """Return True if the cluster is at rest.
+
+        No client is busy, and all nodes are up and see each other. No hints are left, all damage is
+        repaired, and the owners of each key hold equal records.
+        """
+        registry = self.registry
+        if not self._clients.idle():
+            return False
+        if any(m.hints or m.rotten for m in registry.mirrors.values()):
+            return False
+        if not self._nodes.is_whole() or any(
+            self._rest.lacking(name) for name in self.live.spoiled if name in registry.mirrors
+        ):
+            return False
+        if self.rings.why_not_steady() or set(self.world.running()) != set(self.world.present()):
+            return False
+        return not self._unequal_now() and not self._keeps_for_dead_uploads()
+
+    def _keeps_for_dead_uploads(self) -> bool:
+        """Return True if a node has yet to notice that an upload has ended with its process."""
+        hosts = self.world.hosts.values()
+        return any(host.starts > (host.node is not None) for host in hosts) and any(
+            host.node.records.uses.keeps_for_uploads for host in hosts if host.node is not None
+        )
+
+    def _unequal_now(self) -> list[bytes]:
+        """Return the rows whose owners differ. Only rows that changed or differed since the last
+        call are compared."""
+        rows = list(dict.fromkeys((*self._unequal, *self.registry.dirty)))
+        self.registry.dirty.clear()
+        self._unequal = dict.fromkeys(self._rest.unequal(rows))
+        return list(self._unequal)
+
+    def cut_off(self, away: Sequence[str]) -> None:
+        """Check what the other nodes show while the nodes `away` are cut off.
+
+        There must be no other fault. Virtual time passes.
+        """
+        if self.rings.why_not_steady():
+            return
+        if self.world.run_until(lambda: self._nodes.is_whole(away), LOOK_S, WHOLE_S):
+            rows = dict.fromkeys(row for m in self.registry.mirrors.values() for row in m.records)
+            PendingHintChecks(self._rest).reachable(list(rows), away)
+
+    def settle(
+        self,
+        release: Callable[[], None] = lambda: None,
+        rot: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Wait until the cluster is at rest, and check it. Virtual time passes.
+
+        At first, the disks of nodes that were cut off stand still, so that hints for them wait.
+        `release` ends this after the checks that need waiting hints. `rot` is called last. It
+        damages data that nobody reads, and the cluster must repair it.
+        """
+        rest, repair = self._rest, RepairChecks(self._rest)
+        if self.reads_mend:
+            # Hints and anti-entropy would repair the keys before the reads could.
+            repair.pause()
+        self.world.run_until(self._nodes.is_whole, SOON_S, WHOLE_S)
+        if self._nodes.is_whole() and not self.rings.why_not_steady():
+            returned, rows = PendingHintChecks(rest), self._unequal_now()
+            # A read repairs what it finds. If anti-entropy is to be tested, leave it some keys.
+            returned.readable(rows if self.reads_mend else returned.hinted(rows))
+        release()
+        if self.reads_mend:
+            if self._nodes.is_whole() and not self.rings.why_not_steady():
+                repair.mended(self._unequal_now())
+            repair.resume()
+        self.world.run_until(self.settled, STEP_S, SETTLE_S)
+        rest.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
+        if not self._nodes.is_whole():
+            self.live.broken("I6", "Some nodes are down, or other nodes believe that they are.")
+        why = self.rings.why_not_steady()
+        if why:
+            self.live.broken("I16", f"The change of the ring does not end. {why}")
+        rest.converged()
+        ListingChecks(rest).listings(rest.read_all())
+        BucketChecks(rest).last_changes()
+        if self.settled():
+            rot()
+            self.world.run_until(self.settled, STEP_S, SETTLE_S)
+            rest.mended()
+        ExactChecks(rest).check()
+        VersionChecks(rest).check()
+        if self._clients.readers:
+            self.world.run_until(self.settled, STEP_S, SETTLE_S)
+            FeedChecks(rest).check(self._clients.readers)
+        ExactChecks(rest).check_memo()
+
+    def _look(self) -> None:
+        """Update the data of checks that depend on time. This runs every `LOOK_S` seconds."""
+        self.rings.look()
+        self._trees.look()
+        self._nodes.look()
+        now = EPOCH_S + self.world.schedule.now - START_S
+        wrong = [host.wall() - now for host in self.world.hosts.values()]
+        self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))
+        self.world.schedule.callLater(LOOK_S, self._look)
