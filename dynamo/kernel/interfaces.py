@@ -3,7 +3,6 @@
 Replica, Peer        `dynamo.kernel.replica.local` and `dynamo.kernel.peers.remote`
 ClusterView          `dynamo.kernel.membership.membership`, which is the `LocalMember` too
 SpokenVersions       `dynamo.kernel.membership.protocol_versions`
-RingChangeControl    `dynamo.kernel.membership.layout.ring_changes`
 """
 
 from __future__ import annotations
@@ -119,7 +118,7 @@ class Peer(Replica, Protocol):
         """Ask the node for its name and state, and wait at most `timeout` seconds.
 
         If `asker` names a member, the node reports only what it knows of that member, not of all.
-        In a large cluster that keeps the answer small.
+        In a large cluster that keeps the answer small. Raises `PeerUnreachable` or `PeerBroke`.
         """
 
     def give_up(self) -> None:
@@ -127,32 +126,6 @@ class Peer(Replica, Protocol):
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
         """Send this node's whole list of members, and return the peer's."""
-
-
-class RingChangeControl(Protocol):
-    """Changes of the ring that operators begin, and what holds them up."""
-
-    def missing_members(self) -> list[str]:
-        """Return the members that are down, and without which the change cannot go on."""
-
-    def waits_for(self) -> list[str]:
-        """Return sentences that say why the change does not take its next step yet."""
-
-    async def leave(self, *, force: bool = False) -> Layout:
-        """Begin to remove this node from the ring, and return the layout that says so.
-
-        If fewer than N members would be left, `force` is needed. Raises `Refused` if the change is
-        not possible now, and `Unavailable` if too few members agree in time.
-        """
-
-    async def cancel_leave(self) -> Layout:
-        """Cancel a `leave` that is not complete yet."""
-
-    async def remove(self, name: str, *, force: bool = False) -> Layout:
-        """Begin to remove a member that is down for good. `force` is as in `leave`.
-
-        Raises the errors of `leave`, and `NoSuchMember`.
-        """
 
 
 class SpokenVersions(Protocol):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from itertools import accumulate
 from math import inf
 from typing import Any
@@ -152,7 +153,7 @@ class Metrics:
     def pieces(self) -> Iterable[bytes]:
         """Yield the text metric by metric, so that the reactor can do other work in between."""
         for metric in self._registry.collect():
-            yield generate_latest(_SingleMetric(metric))  # type: ignore[arg-type]
+            yield generate_latest(_FunctionCollector(partial(list, [metric])))
 
     def _counted(self) -> Iterable[Metric]:
         """Make metrics of the counts that are kept in plain dictionaries."""
@@ -182,24 +183,12 @@ class Metrics:
         yield operations
 
 
+@attrs.define
 class _ResponseTimes:
     """A histogram of response times: requests for each bucket of `SECONDS`, and the total time."""
 
-    __slots__ = ("counts", "sum")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(SECONDS) + 1)
-        self.sum = 0.0
-
-
-class _SingleMetric:
-    """A registry with a single metric, because `generate_latest` only takes registries."""
-
-    def __init__(self, metric: Metric) -> None:
-        self._metric = metric
-
-    def collect(self) -> Iterable[Metric]:
-        return (self._metric,)
+    counts: list[int] = attrs.field(factory=lambda: [0] * (len(SECONDS) + 1))
+    sum: float = 0.0
 
 
 class _FunctionCollector(Collector):

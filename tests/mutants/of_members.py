@@ -48,10 +48,10 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.peer_table:PeerTable.update_member",
-                "    known.member = member\n",
-                "    if known.member.liveness is not Liveness.ALIVE:\n"
+                "    peer.member = member\n",
+                "    if peer.member.liveness is not Liveness.ALIVE:\n"
                 "        member = member.with_liveness(Liveness.DEAD)\n"
-                "    known.member = member\n",
+                "    peer.member = member\n",
             ),
         ),
     ),

@@ -7,10 +7,12 @@ writes would get the same dot.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from random import Random
 
+import attrs
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from dynamo.kernel.model.actors import random_epoch
@@ -22,48 +24,43 @@ from dynamo.log import FaultLog, make_logger
 SAVE_AGAIN_S = 1.0
 """Seconds until a failed write of the actor is tried again."""
 
+NOT_STORED = "This node cannot store its actor, so it does not serve yet and tries again: {why}"
+
 log = make_logger()
 
 
+@attrs.define(eq=False)
 class ActorAllocator:
     """The choice of this node's own actor, and the record of the actors of the others."""
 
-    def __init__(
-        self,
-        node_state: NodeState,
-        settings: Settings,
-        clock: IReactorTime,
-        named: Callable[[], None],
-        rng: Random,
-    ) -> None:
-        self._rng = rng
-        self._node_state = node_state
-        self._settings = settings
-        self._clock = clock
-        self._actor_chosen = named
-        """Called when the actor is on disk, or when a failed attempt may be repeated."""
-        self._saving = self._writing = self._unwritten = False
-        self.fault = FaultLog(
-            log,
-            "This node cannot store its actor, so it does not serve yet and tries again: {why}",
-        )
+    _node_state: NodeState
+    _settings: Settings
+    _clock: IReactorTime
+    _rng: Random
+    is_drawing: bool = False
+    _writing: bool = False
+    _unwritten: bool = False
+    fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
 
-    def draw(self, hellos: Sequence[NodeInfo], *, refill: bool) -> None:
+    async def draw(self, hellos: Sequence[NodeInfo], *, refill: bool) -> None:
         """Take an actor that no other member has seen, and store it.
 
         `hellos` are the answers of the members. `refill` is True if others hold data that was on
-        this node's lost disk.
+        this node's lost disk. If the disk fails, this returns when it is time for another try.
         """
-        if self._saving:
-            return
-        self._saving = True
+        self.is_drawing = True
         actor = _unused(self._settings.node.name, hellos)
         # The answers may not tell all: a member that is out of reach may know a later actor, and
         # the others may have lost their disks too. Without seeds there is nobody to ask.
         actor_epoch = random_epoch(self._rng)
         cluster = f"{self._settings.cluster.name}/{self._settings.cluster.partitions}"
-        saved = self._node_state.save(actor, cluster, refill=refill, actor_epoch=actor_epoch)
-        saved.addCallbacks(self._saved, self._not_saved)
+        try:
+            await self._node_state.save(actor, cluster, refill=refill, actor_epoch=actor_epoch)
+            self.fault.succeeded()
+        except Exception:
+            self.fault.failed(Failure())
+            await deferLater(self._clock, SAVE_AGAIN_S)  # type: ignore[arg-type]
+        self.is_drawing = False
 
     def note(self, name: str, actor: str) -> None:
         """Remember the last actor under which a member wrote.
@@ -94,18 +91,6 @@ class ActorAllocator:
     def _written(self, _: object) -> None:
         self._writing = False
         self._write()
-
-    def _saved(self, _: None) -> None:
-        self.fault.succeeded()
-        self._go_on()
-
-    def _go_on(self) -> None:
-        self._saving = False
-        self._actor_chosen()
-
-    def _not_saved(self, failure: Failure) -> None:
-        self.fault.failed(failure)
-        self._clock.callLater(SAVE_AGAIN_S, self._go_on)
 
 
 def _unused(name: str, hellos: Iterable[NodeInfo]) -> str:

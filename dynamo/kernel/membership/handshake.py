@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
+import attrs
 from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
 
@@ -72,26 +73,20 @@ class HandshakeHost(Protocol):
         """Tell a member that its TCP port does not answer."""
 
 
+@attrs.define(eq=False, slots=False)
 class Handshakes:
-    """The handshakes of the node that describes itself as `mine`.
+    """The handshakes of the node that describes itself as `mine`."""
 
-    `timeout` is the limit for one question, in seconds.
-    """
-
-    def __init__(
-        self,
-        mine: NodeInfo,
-        peers: PeerTable,
-        protocol: ProtocolVersions,
-        buckets: BucketTable,
-        clock: IReactorTime,
-        timeout: float,
-        host: HandshakeHost,
-    ) -> None:
-        self._mine, self._peers, self._protocol, self._buckets = mine, peers, protocol, buckets
-        self._clock, self._timeout, self._host = clock, timeout, host
-        self._stopped = False
-        self._slots = DeferredSemaphore(AT_ONCE)
+    _mine: NodeInfo
+    _peers: PeerTable
+    _protocol: ProtocolVersions
+    _buckets: BucketTable
+    _clock: IReactorTime
+    _timeout: float
+    """The limit for one question, in seconds."""
+    _host: HandshakeHost
+    _stopped: bool = False
+    _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(AT_ONCE))
 
     def stop(self) -> None:
         """Start no more handshakes."""
@@ -99,19 +94,19 @@ class Handshakes:
 
     def meet(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Put what gossip says about a member into the table, and ask the member if needed."""
-        known = self._peers.update_member(member, appeared=appeared)
+        peer = self._peers.update_member(member, appeared=appeared)
         # A suspect that was greeted is asked again when it has refuted.
-        is_cleared = known.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
-        if member.is_running and (is_cleared or not known.health.is_greeted or known.lacks_actor):
-            self.begin(known)
-        return known
+        is_cleared = peer.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
+        if member.is_running and (is_cleared or not peer.health.is_greeted or peer.lacks_actor):
+            self.begin(peer)
+        return peer
 
-    def note_failure(self, known: PeerState) -> None:
+    def note_failure(self, peer: PeerState) -> None:
         """Rely on a member no longer, because a request to it has failed."""
-        known.doubted_until = self._clock.seconds() + DOUBT_S
-        if known.health is PeerHealth.READY:
-            self._peers.apply(known, Sign.FAILED)
-            self._ask_later(known, DOUBT_S)
+        peer.doubted_until = self._clock.seconds() + DOUBT_S
+        if peer.health is PeerHealth.READY:
+            self._peers.apply(peer, Sign.FAILED)
+            self._ask_later(peer, DOUBT_S)
 
     def expect_hints_from_all(self) -> None:
         """Ask every member again whether it keeps hints for this node.
@@ -119,9 +114,9 @@ class Handshakes:
         Others suspected this node or held it dead, so any member may have stored hints for it.
         This includes members that were always healthy in the eyes of this node.
         """
-        for known in self._peers.by_name.values():
-            known.asked = known.stopped_without_hints = False
-            self._peers.note_hints(known)
+        for peer in self._peers.by_name.values():
+            peer.asked = peer.stopped_without_hints = False
+            self._peers.note_hints(peer)
         self.ask_all_again()
         self._host.update_readiness(None)
 
@@ -130,130 +125,126 @@ class Handshakes:
 
         An answer to an earlier question does not count. It may have waited in a socket.
         """
-        for known in self._peers.by_name.values():
-            known.missed += 1
-            if known.health.is_asked:
-                self._peers.unmet.add(known.member.name)
-                self.begin(known)
+        for peer in self._peers.by_name.values():
+            peer.missed += 1
+            if peer.health.is_asked:
+                self._peers.unmet.add(peer.member.name)
+                self.begin(peer)
 
-    def begin(self, known: PeerState) -> Deferred[None]:
+    def begin(self, peer: PeerState) -> Deferred[None]:
         """Ask a member for its `NodeInfo`, and exchange bucket states if they differ.
 
         The result fires when the handshake has ended, even if it failed.
         """
-        if known.asking is None and not self._stopped:
+        if peer.asking is None and not self._stopped:
             asking: Deferred[None] = Deferred()
-            talked = self._slots.run(self._start_handshake, known)
+            talked = self._slots.run(self._start_handshake, peer)
             talked.addErrback(
                 lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
             )
             talked.addCallback(asking.callback)
-            known.asking = None if asking.called else asking
+            peer.asking = None if asking.called else asking
         done: Deferred[None] = Deferred()
-        if known.asking is None:
+        if peer.asking is None:
             done.callback(None)
         else:
-            known.asking.addCallback(lambda _: done.callback(None))
+            peer.asking.addCallback(lambda _: done.callback(None))
         return done
 
-    def _start_handshake(self, known: PeerState) -> Deferred[None]:
+    def _start_handshake(self, peer: PeerState) -> Deferred[None]:
         if self._stopped:  # The node may have stopped while the handshake waited.
             return succeed(None)
-        return Deferred.fromCoroutine(self._shake_hands(known))
+        return Deferred.fromCoroutine(self._shake_hands(peer))
 
-    async def _shake_hands(self, known: PeerState) -> None:
-        name, appeared, missed = known.member.name, known.appeared, known.missed
-        again, before = None, known.health
+    async def _shake_hands(self, peer: PeerState) -> None:
+        name, appeared, missed = peer.member.name, peer.appeared, peer.missed
+        again, before = None, peer.health
         try:
-            hello = await self._hello(known)
-            await self._host.learn_layout(known.replica, hello)
-            await self._protocol.note_hello(known.member, hello)
+            hello = await self._hello(peer)
+            await self._host.learn_layout(peer.replica, hello)
+            await self._protocol.note_hello(peer.member, hello)
             differs = hello.buckets != self._buckets.digest()
-            lacked = (
-                await _fetch_buckets(known.replica, self._buckets, self._clock) if differs else []
-            )
-            if known.missed == missed:
+            lacked = await self._fetch_buckets(peer.replica) if differs else []
+            if peer.missed == missed:
                 self._host.caught_up_with(name)
-            await _send_buckets(known.replica, lacked)
-            known.info, known.silent, known.failure = hello, False, ""
-            self._peers.revise(known)
-            if known.appeared == appeared:
-                before = known.health
-                again = self._greeted(known, hello)
+            await _send_buckets(peer.replica, lacked)
+            peer.info, peer.silent, peer.failure = hello, False, ""
+            self._peers.revise(peer)
+            if peer.appeared == appeared:
+                before = peer.health
+                again = self._greeted(peer, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
-            known.silent, known.failure = (
-                isinstance(error, PeerUnreachable) and error.sent,
-                str(error),
-            )
-            again = RETRY_S if known.is_running else None
+            peer.silent = isinstance(error, PeerUnreachable) and error.sent
+            peer.failure = str(error)
+            again = RETRY_S if peer.is_running else None
         finally:
-            known.asking = None
+            peer.asking = None
             # If this node was away meanwhile, the member may have stored hints after its answer.
-            known.asked = known.missed == missed
+            peer.asked = peer.missed == missed
             # If the member came back during the handshake, that is repeated too.
-            is_current = known.asked and known.appeared == appeared
+            is_current = peer.asked and peer.appeared == appeared
             # At a new address the member has to be asked anew, by another conversation.
-            if self._peers.by_name.get(name) is known and (is_current or not known.health.is_asked):
+            if self._peers.by_name.get(name) is peer and (is_current or not peer.health.is_asked):
                 self._peers.unmet.discard(name)
-            again = again if is_current or not known.is_running else 0.0
-            self._peers.note_hints(known)
-        self._host.update_readiness(known)
-        if known.health is not before and (
-            known.health is PeerHealth.UNREACHABLE
-            or (known.health.is_greeted and not before.is_greeted)
+            again = again if is_current or not peer.is_running else 0.0
+            self._peers.note_hints(peer)
+        self._host.update_readiness(peer)
+        if peer.health is not before and (
+            peer.health is PeerHealth.UNREACHABLE
+            or (peer.health.is_greeted and not before.is_greeted)
         ):
             self._host.tell_watchers(name)
         if again is not None:
-            self._ask_later(known, again)
+            self._ask_later(peer, again)
 
-    async def _hello(self, known: PeerState) -> NodeInfo:
+    async def _hello(self, peer: PeerState) -> NodeInfo:
         """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
-        began, appeared = self._clock.seconds(), known.appeared
+        began, appeared = self._clock.seconds(), peer.appeared
         try:
-            hello = await known.replica.hello(self._timeout, asker=self._peers.name)
+            hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
-            if known.appeared != appeared:
-                known.doubted_until = 0.0  # The question is from before its return.
-            elif known.is_running:
-                self._note_silence(known, began)
+            if peer.appeared != appeared:
+                peer.doubted_until = 0.0  # The question is from before its return.
+            elif peer.is_running:
+                self._note_silence(peer, began)
             raise
-        known.told_time, known.failing_since = (began, self._clock.seconds()), None
-        if known.is_running:
-            known.stopped_without_hints = False
-        self._peers.apply(known, Sign.ANSWERED)
-        known.speaks, known.problem = hello.versions, self._problem(known, hello)
-        if known.problem:
-            raise PeerBroke(known.member.name, known.problem)
+        peer.told_time, peer.failing_since = (began, self._clock.seconds()), None
+        if peer.is_running:
+            peer.stopped_without_hints = False
+        self._peers.apply(peer, Sign.ANSWERED)
+        peer.speaks, peer.problem = hello.versions, self._problem(peer, hello)
+        if peer.problem:
+            raise PeerBroke(peer.member.name, peer.problem)
         return hello
 
-    def _note_silence(self, known: PeerState, asked_at: float) -> None:
+    def _note_silence(self, peer: PeerState, asked_at: float) -> None:
         """Note that a member did not answer the question of a handshake."""
         now = self._clock.seconds()
-        if known.failing_since is None:
-            known.failing_since = asked_at
-        self._peers.apply(known, Sign.FAILED)
-        if known.member.liveness is not Liveness.ALIVE:
+        if peer.failing_since is None:
+            peer.failing_since = asked_at
+        self._peers.apply(peer, Sign.FAILED)
+        if peer.member.liveness is not Liveness.ALIVE:
             return  # The process may be gone, which is for gossip to decide.
-        if now - known.failing_since >= UNREACHABLE_AFTER * self._timeout:
-            self._peers.apply(known, Sign.STAYED_SILENT)
-        if not known.health.is_greeted:
-            self._host.complain(known.member.name)
+        if now - peer.failing_since >= UNREACHABLE_AFTER * self._timeout:
+            self._peers.apply(peer, Sign.STAYED_SILENT)
+        if not peer.health.is_greeted:
+            self._host.complain(peer.member.name)
 
-    def _greeted(self, known: PeerState, hello: NodeInfo) -> float | None:
+    def _greeted(self, peer: PeerState, hello: NodeInfo) -> float | None:
         """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
-        doubt_s = known.doubted_until - self._clock.seconds()
-        is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
-        self._peers.apply(known, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
-        if hello.hints.get(self._peers.name, 0) or known.lacks_actor:
+        doubt_s = peer.doubted_until - self._clock.seconds()
+        is_clear = doubt_s <= 0 and peer.member.liveness is Liveness.ALIVE
+        self._peers.apply(peer, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
+        if hello.hints.get(self._peers.name, 0) or peer.lacks_actor:
             return REASK_S
         if doubt_s > 0:
             return max(doubt_s, SOON_S)
         return TROUBLE_S if self._buckets.unstored or hello.moved.blocker else None
 
-    def _problem(self, known: PeerState, hello: NodeInfo) -> str:
+    def _problem(self, peer: PeerState, hello: NodeInfo) -> str:
         mine = self._mine
-        if hello.name != known.member.name:
+        if hello.name != peer.member.name:
             return f"answers as {hello.name!r}"
         if hello.cluster_name != mine.cluster_name:
             return f"belongs to cluster {hello.cluster_name!r}, not to {mine.cluster_name!r}"
@@ -264,39 +255,46 @@ class Handshakes:
             )
         return self._protocol.why_unlike(hello, mine.version)
 
-    def _ask_later(self, known: PeerState, seconds: float) -> None:
+    def _ask_later(self, peer: PeerState, seconds: float) -> None:
         """Have a handshake begin within so many seconds. A member has one such timer at most."""
-        timer = known.timer
+        timer = peer.timer
         if timer is not None and timer.active():
             if timer.getTime() > self._clock.seconds() + seconds:
                 timer.reset(seconds)
         elif not self._stopped:
-            known.timer = self._clock.callLater(seconds, self._again, known)
+            peer.timer = self._clock.callLater(seconds, self._again, peer)
 
-    def _again(self, known: PeerState) -> None:
-        if self._peers.by_name.get(known.member.name) is known and known.is_running:
-            self.begin(known)
+    def _again(self, peer: PeerState) -> None:
+        if self._peers.by_name.get(peer.member.name) is peer and peer.is_running:
+            self.begin(peer)
 
+    async def _fetch_buckets(self, replica: Replica) -> list[Bucket]:
+        """Take over the states that a member knows. Return those of this node that it lacks."""
+        after, done, theirs = "", False, dict[str, Bucket]()
+        while not done:
+            reply = await replica.call(BucketList(after))
+            if not isinstance(reply, BucketsReply):
+                raise PeerBroke(
+                    replica.name, "gave an unexpected answer when asked for its buckets and keys"
+                )
+            if reply.buckets:
+                if reply.buckets[-1].name <= after:
+                    raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
+                await self._take_buckets(reply.buckets)
+                theirs.update((state.name, state) for state in reply.buckets)
+                after = reply.buckets[-1].name
+            done = reply.done or not reply.buckets
+        ours = sorted(self._buckets.states.items())
+        return [state for name, state in ours if theirs.get(name) != state]
 
-async def _fetch_buckets(
-    replica: Replica, buckets: BucketTable, clock: IReactorTime
-) -> list[Bucket]:
-    """Take over the states that a member knows. Return those of this node that the member lacks."""
-    after, done, theirs = "", False, dict[str, Bucket]()
-    while not done:
-        reply = await replica.call(BucketList(after))
-        if not isinstance(reply, BucketsReply):
-            raise PeerBroke(
-                replica.name, "gave an unexpected answer when asked for its buckets and keys"
-            )
-        if reply.buckets:
-            if reply.buckets[-1].name <= after:
-                raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
-            await _take(reply.buckets, buckets, clock)
-            theirs.update((state.name, state) for state in reply.buckets)
-            after = reply.buckets[-1].name
-        done = reply.done or not reply.buckets
-    return [ours for name, ours in sorted(buckets.states.items()) if theirs.get(name) != ours]
+    async def _take_buckets(self, states: Sequence[Bucket]) -> None:
+        pairs = ((state, self._buckets.stored(state.name)) for state in states)
+        news = [state for state, held in pairs if state != held and held.merge(state) != held]
+        try:
+            if news:
+                await self._buckets.merge(news).addTimeout(STORE_S, self._clock)
+        except (StorageFault, Overloaded, TimeoutError):
+            self._buckets.hold(news)
 
 
 async def _send_buckets(replica: Replica, states: list[Bucket]) -> None:
@@ -306,13 +304,3 @@ async def _send_buckets(replica: Replica, states: list[Bucket]) -> None:
             page = first_page(states)
             await replica.call(BucketMerge(page))
             states = states[len(page) :]
-
-
-async def _take(states: Sequence[Bucket], buckets: BucketTable, clock: IReactorTime) -> None:
-    pairs = ((state, buckets.stored(state.name)) for state in states)
-    news = [state for state, held in pairs if state != held and held.merge(state) != held]
-    try:
-        if news:
-            await buckets.merge(news).addTimeout(STORE_S, clock)
-    except (StorageFault, Overloaded, TimeoutError):
-        buckets.hold(news)

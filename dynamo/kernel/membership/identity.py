@@ -16,7 +16,7 @@ from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
 from dynamo.kernel.journal import Journal
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.ring.recovery import Progress, RecoveryProgress
+from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.health import DiskHealth
@@ -146,7 +146,7 @@ class NodeIdentity:
             objects=objects,
             bytes=size,
             seen={name: self.sightings.seen_of(name) for name in about if name in seen},
-            refill=self._refill(),
+            refill=self.refilling.progress(self.clock.seconds()) if node_state.refilling else None,
             layout=self.layout_store.layout.version,
             birth=self.layout_store.layout.birth,
             happened=self.journal.reports(),
@@ -162,8 +162,3 @@ class NodeIdentity:
             met=self.protocol.met,
             format=self.protocol.oldest,
         )
-
-    def _refill(self) -> Progress | None:
-        if not self.node_state.refilling:
-            return None
-        return self.refilling.progress(self.clock.seconds())

@@ -124,10 +124,10 @@ class Membership:
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()
         """Fires when this node has left the ring for good, and can be stopped."""
-        placed = RingMember(me.name, me.zone, me.weight)
-        none, in_flight = Ring((), me.partitions, me.copies), identity.records.in_flight
+        ring_member = RingMember(me.name, me.zone, me.weight)
+        empty_ring, in_flight = Ring((), me.partitions, me.copies), identity.records.in_flight
         self.layouts = LayoutService(
-            placed, none, identity.layout_store, in_flight, rng, clock, self, in_thread
+            ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
         self.notices = MemberNotices(identity.journal.tell, me.name)
@@ -136,8 +136,10 @@ class Membership:
         self.peers = peers = PeerTable(me.name, protocol, clock, self)
         self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
         self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
-        self.processes = HostMembers(placed, identity.config.node.processes, peers, protocol, clock)
-        self.readiness = Readiness(identity, swim, self.gossip, self.layouts, self.own, rng)
+        self.processes = HostMembers(
+            ring_member, identity.config.node.processes, peers, protocol, clock
+        )
+        self.readiness = Readiness(identity, self.gossip, self.layouts, self.own, rng)
         self._use_layout()
         pauses.watch(self.handshakes.ask_all_again)
 
@@ -209,8 +211,8 @@ class Membership:
         return self.processes.why_fewer(self.layout)
 
     def is_healthy(self, name: str) -> bool:
-        known = self.peers.by_name.get(name)
-        return name == self.name if known is None else known.health is PeerHealth.READY
+        peer = self.peers.by_name.get(name)
+        return name == self.name if peer is None else peer.health is PeerHealth.READY
 
     def is_doubtful(self, name: str) -> bool:
         return self.peers.health(name) in (PeerHealth.GREETING, PeerHealth.DOUBTED)
@@ -219,8 +221,8 @@ class Membership:
         if name == self.name:
             assert self._local is not None, "start() comes first"
             return self._local
-        known = self.peers.by_name.get(name)
-        return known.replica if known is not None else self.dial(name, NOWHERE)
+        peer = self.peers.by_name.get(name)
+        return peer.replica if peer is not None else self.dial(name, NOWHERE)
 
     def hint_holders(self) -> tuple[str, ...]:
         return self.peers.hint_holders()
@@ -244,17 +246,17 @@ class Membership:
             await self._ask(sorted(self.peers.unmet), left)
 
     def report_request(self, name: str, ok: bool) -> None:
-        known = self.peers.by_name.get(name)
-        if known is None:
+        peer = self.peers.by_name.get(name)
+        if peer is None:
             return
         if ok:
-            known.failing_since = None
-            if known.member.liveness is Liveness.SUSPECT:
+            peer.failing_since = None
+            if peer.member.liveness is Liveness.SUSPECT:
                 self.gossip.report_request(name, True)
             return
         # Only the first failure in a row is news for gossip.
-        is_first = known.doubted_until <= self._clock.seconds()
-        self.handshakes.note_failure(known)
+        is_first = peer.doubted_until <= self._clock.seconds()
+        self.handshakes.note_failure(peer)
         if is_first:
             self.gossip.report_request(name, False)
 
@@ -288,8 +290,8 @@ class Membership:
 
     async def _ask(self, names: Sequence[str], seconds: float) -> None:
         """Ask these members for their state if they are up, and wait so long for the answers."""
-        known = [self.peers.by_name[name] for name in names]
-        asked = [self.handshakes.begin(peer) for peer in known if peer.health.is_asked]
+        states = [self.peers.by_name[name] for name in names]
+        asked = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
         both = DeferredList(asked, consumeErrors=True)
         await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
 
@@ -299,8 +301,8 @@ class Membership:
 
     def suspected_members(self) -> list[str]:
         """Return the names of the members that are suspect now."""
-        known = self.peers.by_name.items()
-        return [name for name, peer in known if peer.member.liveness is Liveness.SUSPECT]
+        states = self.peers.by_name.items()
+        return [name for name, peer in states if peer.member.liveness is Liveness.SUSPECT]
 
     # The methods of `LocalMember`, which the requests from and to peers call.
 
@@ -313,9 +315,9 @@ class Membership:
             self.layouts.layout_heard(origin.name, origin.layout)
 
     def speaks_tls(self, name: str) -> bool:
-        known = self.peers.by_name.get(name)
+        peer = self.peers.by_name.get(name)
         is_certain = self.identity.config.cluster.tls.cert is not None
-        return is_certain or known is None or known.member.speaks_tls
+        return is_certain or peer is None or peer.member.speaks_tls
 
     def answer_hello(self, asker: str) -> NodeInfo:
         if not self._is_reached:
@@ -341,17 +343,15 @@ class Membership:
 
     def save_members(self, effect: PersistMembers) -> None:
         saved = self._node_state.save_remembered(effect.members)
-        saved.addErrback(
-            lambda f: log.error(
-                "The list of members could not be stored for the next start: {f}", f=f.value
-            )
-        )
+        why = "The list of members could not be stored for the next start: {f}"
+        saved.addErrback(lambda f: log.error(why, f=f.value))
 
     def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
-        return self.tcp_fallback.probe(effect.member)
+        return Deferred.fromCoroutine(self.tcp_fallback.probe(effect.member))
 
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
-        return self.tcp_fallback.exchange(effect, state).addCallback(self._after_exchange)
+        exchanged = Deferred.fromCoroutine(self.tcp_fallback.exchange(effect, state))
+        return exchanged.addCallback(self._after_exchange)
 
     def member_changed(self, effect: MemberChanged) -> None:
         member = effect.member
@@ -421,7 +421,7 @@ class Membership:
             await self.layouts.fetch(replica)
 
     def caught_up_with(self, name: str) -> None:
-        self.own.learnt(name, self.layout)
+        self.own.note_caught_up(name, self.layout)
 
     def complain(self, name: str) -> None:
         """Tell a member that its port does not answer, unless the fault is likely to be here."""
@@ -430,18 +430,18 @@ class Membership:
 
     def _after_exchange(self, remote: State) -> State:
         """Use a full exchange to look for bucket states that this node missed."""
-        known = self.peers.by_name.get(remote.origin.name)
-        if known is not None and known.health.is_greeted:
-            self.handshakes.begin(known)
+        peer = self.peers.by_name.get(remote.origin.name)
+        if peer is not None and peer.health.is_greeted:
+            self.handshakes.begin(peer)
         return remote
 
     def tell_watchers(self, name: str) -> None:
         """Tell all watchers the liveness of a member."""
-        known = self.peers.by_name.get(name)
-        if known is not None:
-            is_cut = known.health is PeerHealth.UNREACHABLE
+        peer = self.peers.by_name.get(name)
+        if peer is not None:
+            is_cut = peer.health is PeerHealth.UNREACHABLE
             for watcher in self._watchers:
-                watcher(name, "dead" if is_cut else known.member.liveness.word)  # type: ignore[arg-type]
+                watcher(name, "dead" if is_cut else peer.member.liveness.word)  # type: ignore[arg-type]
 
     def update_readiness(self, peer: PeerState | None) -> None:
         self.readiness.update(peer)
@@ -453,8 +453,8 @@ class Membership:
 
     def blocker(self, name: str) -> str:
         if name != self.name:
-            known = self.peers.by_name.get(name)
-            return "" if known is None else known.blocker
+            peer = self.peers.by_name.get(name)
+            return "" if peer is None else peer.blocker
         if self.own.is_shut_in:
             return "its TCP connections to most other members fail"
         is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S

@@ -54,7 +54,7 @@ class OwnHealth:
         self._told.clear()
         self.handshakes.expect_hints_from_all()
 
-    def learnt(self, name: str, layout: Layout) -> None:
+    def note_caught_up(self, name: str, layout: Layout) -> None:
         """Note that this node knows what a member knew after the last reminder.
 
         Most hosts of the ring have each change, so most hosts together know all changes.
@@ -76,11 +76,11 @@ class OwnHealth:
             return ""  # Requests wait for the answers.
         others = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
         alive = [k for k in others if k is not None and k.member.liveness is Liveness.ALIVE]
-        silent = [known for known in alive if known.member.name not in self._told]
+        silent = [peer for peer in alive if peer.member.name not in self._told]
         if not silent or len(alive) + (self.name in layout.hosts) < majority(len(layout.hosts)):
             return ""
-        where = spoken_names([known.member.address for known in silent])
-        why = next((f": {known.failure.rstrip('.')}" for known in silent if known.failure), "")
+        where = spoken_names([peer.member.address for peer in silent])
+        why = next((f": {peer.failure.rstrip('.')}" for peer in silent if peer.failure), "")
         return (
             f"{self.name} may have missed changes of buckets and keys, and gets no answer about "
             f"them over TCP from {where}{why}."
@@ -102,7 +102,7 @@ class OwnHealth:
     @property
     def is_shut_in(self) -> bool:
         """True if this node cannot reach most other hosts that are up."""
-        return self._are_most_hosts([known.member.name for known in self.peers.unreachable()])
+        return self._are_most_hosts([peer.member.name for peer in self.peers.unreachable()])
 
     def _are_most_hosts(self, names: list[str]) -> bool:
         """Return True if these members run on most of the other hosts that are up."""
@@ -110,5 +110,5 @@ class OwnHealth:
         hosts = set(map(host_of, names)) - own
         if not hosts:
             return False
-        running = {host_of(name) for name, known in self.peers.by_name.items() if known.is_running}
+        running = {host_of(name) for name, peer in self.peers.by_name.items() if peer.is_running}
         return 2 * len(hosts) > len(running - own)

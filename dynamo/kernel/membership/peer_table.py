@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
-from dynamo.kernel.hosts import hosts_of, is_first
+from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
 from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
@@ -136,70 +136,69 @@ class PeerTable:
     def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Store what gossip says about a member. If the member has `appeared`, a handshake must
         follow before it is relied on."""
-        known = self.by_name.get(member.name)
+        peer = self.by_name.get(member.name)
         # At a new address there may be another process, so nothing known about the old one
         # applies.
-        if known is None or known.member.address != member.address:
-            known = PeerState(member, self._dialer.dial(member.name, member.address))
-            self.by_name[member.name] = known
-        known.member = member
+        if peer is None or peer.member.address != member.address:
+            peer = PeerState(member, self._dialer.dial(member.name, member.address))
+            self.by_name[member.name] = peer
+        peer.member = member
         self._protocol.note_record(member)
-        self.revise(known)
+        self.revise(peer)
         if not member.is_running:
             self.unmet.discard(member.name)
-            if known.health.is_greeted:
-                known.stopped_without_hints = _stops(known) and member.name not in self._holders
-            self.apply(known, Sign.WENT)
-            return known
-        if appeared or known.health is PeerHealth.AWAY:
-            known.appeared += 1
-            known.doubted_until, known.failing_since = 0.0, None
+            if peer.health.is_greeted:
+                peer.stopped_without_hints = _stops(peer) and member.name not in self._holders
+            self.apply(peer, Sign.WENT)
+            return peer
+        if appeared or peer.health is PeerHealth.AWAY:
+            peer.appeared += 1
+            peer.doubted_until, peer.failing_since = 0.0, None
             self.unmet.add(member.name)
-            self.apply(known, Sign.APPEARED)
+            self.apply(peer, Sign.APPEARED)
         if member.liveness is Liveness.SUSPECT:
-            self.apply(known, Sign.FAILED)
-        self.note_hints(known)
-        return known
+            self.apply(peer, Sign.FAILED)
+        self.note_hints(peer)
+        return peer
 
     def health(self, name: str) -> PeerHealth:
         """Return whether this node may use another member."""
-        known = self.by_name.get(name)
-        return PeerHealth.AWAY if known is None else known.health
+        peer = self.by_name.get(name)
+        return PeerHealth.AWAY if peer is None else peer.health
 
     def use_layout(self, layout: Layout) -> None:
         """Take over a new layout, by which other members may hold hints for this node."""
         self._layout = layout
         self.health_revision += 1
-        for known in self.by_name.values():
-            self.note_hints(known)
+        for peer in self.by_name.values():
+            self.note_hints(peer)
 
     def hint_holders(self) -> tuple[str, ...]:
-        """Return the sorted names of the members that hold hints for this node, or may hold
-        some."""
+        """Return the members that hold hints for this node, or may hold some, sorted."""
         if self._sorted_holders is None:
             self._sorted_holders = tuple(sorted(self._holders))
         return self._sorted_holders
 
-    def apply(self, known: PeerState, *signs: Sign) -> None:
+    def apply(self, peer: PeerState, *signs: Sign) -> None:
         """Change the health of a member by these signs."""
-        before = known.health
+        before = peer.health
         for each in signs:
-            known.health = known.health.after(each)
-        self.note_hints(known)
-        if known.health is before:
+            peer.health = peer.health.after(each)
+        self.note_hints(peer)
+        if peer.health is before:
             return
         self.health_revision += 1
-        if PeerHealth.UNREACHABLE in (before, known.health):
-            self.revise(known)
+        if PeerHealth.UNREACHABLE in (before, peer.health):
+            self.revise(peer)
         # A member that stops still answers what it has received.
-        if before.is_asked and not known.health.is_asked and not _stops(known):
-            self._clock.callLater(0, known.replica.give_up)
+        if before.is_asked and not peer.health.is_asked and not _stops(peer):
+            self._clock.callLater(0, peer.replica.give_up)
 
-    def note_hints(self, known: PeerState) -> None:
+    def note_hints(self, peer: PeerState) -> None:
         """Find out anew whether a member may hold hints for this node."""
-        name = known.member.name
+        name = peer.member.name
         # At a new address the member has another `PeerState`.
-        if self.by_name.get(name) is known and self._holds_hints(known) != (name in self._holders):
+        if self.by_name.get(name) is peer and self._holds_hints(peer) != (name in self._holders):
             self._holders ^= {name}
             self._sorted_holders = None
 
@@ -215,12 +214,12 @@ class PeerTable:
 
     def record(self, name: str) -> MemberRecord | None:
         """Return the member's record, as gossip knows it, or None."""
-        known = self.by_name.get(name)
-        return known.member if known is not None else None
+        peer = self.by_name.get(name)
+        return peer.member if peer is not None else None
 
     def all_running(self, holds: Callable[[PeerState], bool]) -> bool:
         """Return True if `holds` is true for every member that is up."""
-        return all(holds(known) for known in self.by_name.values() if known.is_running)
+        return all(holds(peer) for peer in self.by_name.values() if peer.is_running)
 
     def have_all_told(self) -> bool:
         """Return True if this new node has heard enough members to choose its actor.
@@ -228,15 +227,16 @@ class PeerTable:
         A silent member may be the only one that knows an earlier actor of this node. But one that
         stays unreachable counts as away, provided that at least as many have told what they know.
         """
-        running = [known for known in self.by_name.values() if known.is_running]
-        asked = [known for known in running if known.health.is_asked]
-        if any(known.info is None or known.problem for known in asked):
+        running = [peer for peer in self.by_name.values() if peer.is_running]
+        asked = [peer for peer in running if peer.health.is_asked]
+        if any(peer.info is None or peer.problem for peer in asked):
             return False
-        if 2 * len(_hosts(asked)) < len(_hosts(running)):
+        hosts_asked = {host_of(peer.member.name) for peer in asked}
+        if 2 * len(hosts_asked) < len({host_of(peer.member.name) for peer in running}):
             return False
-        best = max((known.info.layout for known in asked if known.info), default=-1)
+        best = max((peer.info.layout for peer in asked if peer.info), default=-1)
         return all(
-            best >= min(known.member.layout, 1) for known in running if not known.health.is_asked
+            best >= min(peer.member.layout, 1) for peer in running if not peer.health.is_asked
         )
 
     def unreachable(self) -> list[PeerState]:
@@ -250,11 +250,11 @@ class PeerTable:
         """
         problem = self.release_problem()
         if not named:
-            problems = (known.problem for known in self.by_name.values() if known.problem)
+            problems = (peer.problem for peer in self.by_name.values() if peer.problem)
             problem = next(problems, "")
         if problem:
             return f"A member {problem}."
-        if closed := [known.member.address for known in self.unreachable()]:
+        if closed := [peer.member.address for peer in self.unreachable()]:
             return f"TCP connections to {spoken_names(closed)} fail, although gossip passes."
         if not joined and not self.by_name:
             return "No seed has answered yet, and this node knows no other members."
@@ -268,9 +268,9 @@ class PeerTable:
         """
         oldest, newest = self._protocol.release
         members = [
-            (known.speaks, known.problem)
-            for known in self.by_name.values()
-            if known.is_running and known.speaks is not None
+            (peer.speaks, peer.problem)
+            for peer in self.by_name.values()
+            if peer.is_running and peer.speaks is not None
         ]
         older = [problem for speaks, problem in members if speaks[1] < oldest]
         newer = [problem for speaks, problem in members if newest < speaks[0]]
@@ -288,15 +288,13 @@ class PeerTable:
         if self.absent_cluster():
             return []
         found = [me]
-        for known in self.by_name.values():
-            member, said = known.member, known.info
-            if known.health.is_asked and member.layout and not is_first(member.name):
-                return []
-            if not known.health.is_asked or not is_first(member.name):
+        for peer in self.by_name.values():
+            member, said = peer.member, peer.info
+            if not peer.health.is_asked or not (is_first(member.name) or member.layout):
                 continue
-            if said is None or not said.actor or known.problem or said.layout:
+            if said is None or not said.actor or peer.problem or said.layout:
                 return []
-            if member.name < me.name:
+            if member.name < me.name or not is_first(member.name):
                 return []
             found.append(RingMember(member.name, member.zone, member.weight))
         return found
@@ -305,8 +303,8 @@ class PeerTable:
         """Return the names of the members that have a layout and are down or unreachable."""
         return [
             name
-            for name, known in self.by_name.items()
-            if known.member.layout and not known.health.is_asked
+            for name, peer in self.by_name.items()
+            if peer.member.layout and not peer.health.is_asked
         ]
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
@@ -316,26 +314,26 @@ class PeerTable:
         the layout that removed it.
         """
         return {
-            RingMember(member.name, member.zone, member.weight): known.can_join(layout)
-            for known in self.by_name.values()
-            if known.health.is_asked
-            and (member := known.member).role is Role.JOINING
+            RingMember(member.name, member.zone, member.weight): peer.can_join(layout)
+            for peer in self.by_name.values()
+            if peer.health.is_asked
+            and (member := peer.member).role is Role.JOINING
             and is_first(member.name)
-            and not known.problem
+            and not peer.problem
             and not layout.knows(member.name)
         }
 
-    def revise(self, known: PeerState) -> None:
+    def revise(self, peer: PeerState) -> None:
         """Note that there is news about a member."""
         self.revision += 1
-        known.revision = self.revision
+        peer.revision = self.revision
 
     def listed(self, layout: Layout) -> list[PeerState]:
         """Return the members that operators see: those that are up or have a part in the layout."""
         return [
-            known
-            for name, known in self.by_name.items()
-            if known.is_running or layout.knows(name) or not layout.version
+            peer
+            for name, peer in self.by_name.items()
+            if peer.is_running or layout.knows(name) or not layout.version
         ]
 
     def statuses(
@@ -346,21 +344,21 @@ class PeerTable:
         `heard` is the time at which each member last sent a message.
         """
         now, found = self._clock.seconds(), []
-        for known in self.listed(layout):
-            if known.revision > after:
-                name = known.member.name
+        for peer in self.listed(layout):
+            if peer.revision > after:
+                name = peer.member.name
                 since = round(now - heard[name], 3) if name in heard else None
-                member = known.member
-                if known.health is PeerHealth.UNREACHABLE:  # To people it "does not answer".
+                member = peer.member
+                if peer.health is PeerHealth.UNREACHABLE:  # To people it "does not answer".
                     member = member.with_liveness(Liveness.SUSPECT)
-                found.append(member_status(member, known.info, since, layout))
+                found.append(member_status(member, peer.info, since, layout))
         return found
 
     def infos(self) -> list[NodeInfo]:
         """Return the last answers of the other members about themselves."""
-        return [known.info for known in self.by_name.values() if known.info is not None]
+        return [peer.info for peer in self.by_name.values() if peer.info is not None]
 
-    def _holds_hints(self, known: PeerState) -> bool:
+    def _holds_hints(self, peer: PeerState) -> bool:
         """Return True if a member holds hints for this node, or may hold some because it was not
         asked yet.
 
@@ -369,24 +367,20 @@ class PeerTable:
         its start it may gossip for seconds before its host name leads to it, and reads that waited
         for it would fail.
         """
-        is_unknown = not (known.health.is_greeted or known.stopped_without_hints)
+        is_unknown = not (peer.health.is_greeted or peer.stopped_without_hints)
         return (
-            known.health.is_asked
-            and self._layout.knows(known.member.name)
+            peer.health.is_asked
+            and self._layout.knows(peer.member.name)
             and (
-                (is_unknown and known.member.role is not Role.JOINING)
-                or not known.asked
-                or bool(known.info is not None and known.info.hints.get(self.name, 0))
+                (is_unknown and peer.member.role is not Role.JOINING)
+                or not peer.asked
+                or bool(peer.info is not None and peer.info.hints.get(self.name, 0))
             )
         )
 
 
-def _hosts(peers: list[PeerState]) -> list[str]:
-    return hosts_of(known.member.name for known in peers)
-
-
-def _stops(known: PeerState) -> bool:
-    return known.member.liveness is Liveness.LEFT
+def _stops(peer: PeerState) -> bool:
+    return peer.member.liveness is Liveness.LEFT
 
 
 def nearest_to_zero(least: float, most: float) -> float:

@@ -15,7 +15,6 @@ from random import Random
 
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
@@ -24,7 +23,6 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.own_health import OwnHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
-from dynamo.kernel.model.actors import random_epoch
 from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_names
 
@@ -49,20 +47,16 @@ class Readiness:
     def __init__(
         self,
         identity: NodeIdentity,
-        swim: SwimMachine,
         gossip: GossipProtocol,
         layouts: LayoutService,
         own: OwnHealth,
         rng: Random,
     ) -> None:
-        self._identity, self._swim, self._gossip, self._rng = identity, swim, gossip, rng
+        self._identity, self._swim, self._node_state = identity, gossip.swim, identity.node_state
         self._layouts, self._own, self._peers, self._name = layouts, own, own.peers, own.name
-        self._node_state, clock = identity.node_state, identity.clock
-        self._actors = ActorAllocator(
-            self._node_state, identity.config, clock, self._actor_chosen, rng
-        )
+        self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
         opened = identity.origin(layouts.acked_version)
-        self.rollback = RollbackDetector(opened, clock, self._start_actor_epoch)
+        self.rollback = RollbackDetector(opened, identity, gossip, rng)
 
     def start(self) -> None:
         """Begin to look whether this node can serve. Gossip must have started."""
@@ -128,19 +122,21 @@ class Readiness:
         This may choose its actor or start a new actor epoch.
         """
         learnt = [peer] if peer is not None else self._peers.by_name.values()
-        for hello in (hellos := [known.info for known in learnt if known.info is not None]):
+        for hello in (hellos := [peer.info for peer in learnt if peer.info is not None]):
             self._actors.note(hello.name, hello.actor)
         if self._node_state.actor:
             somewhere = self._swim.joined or self._peers.by_name or self._is_alone
             began = self._began
             ready = began or (
                 somewhere
-                and self._peers.all_running(lambda known: known.asked)
+                and self._peers.all_running(lambda peer: peer.asked)
                 and not self._peers.release_problem()
             )
             all_said = not self._is_alone and self._peers.all_running(lambda k: not k.silent)
             silent = ready and not began and not all_said
-            if self.rollback.renew_epoch_if_reset(hellos, self.update, silent=bool(silent)):
+            if renewed := self.rollback.renew_epoch_if_reset(hellos, silent=bool(silent)):
+                renewed.addCallback(lambda _: self.update())
+            if self.rollback.is_renewing:
                 return
             if ready:
                 self._began = True
@@ -150,33 +146,14 @@ class Readiness:
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
             lost = self._layouts.layout.knows(self._name) and bool(self._identity.buckets.states)
-            self._actors.draw(self._peers.infos(), refill=lost)
+            if not self._actors.is_drawing:
+                drawn = Deferred.fromCoroutine(self._actors.draw(self._peers.infos(), refill=lost))
+                drawn.addCallback(lambda _: self._update_unless_stopped())
 
     def _go_on_alone(self) -> None:
         self._is_alone = True
-        self._actor_chosen()
+        self._update_unless_stopped()
 
-    def _actor_chosen(self) -> None:
+    def _update_unless_stopped(self) -> None:
         if not self._stopped:
             self.update()
-
-    def _start_actor_epoch(self, sure: bool) -> Deferred[None]:
-        """Start an actor epoch with a random number, so that no dot is used twice.
-
-        If `sure`, the disk was certainly rolled back to an earlier state. Then the node also
-        recovers the lost data from other owners. It records that it may have forgotten promises
-        about the next layout. The Deferred fires when the epoch is on disk.
-        """
-        actor_epoch = random_epoch(self._rng)
-        if sure:
-            self._identity.layout_store.forget().addErrback(
-                lambda f: log.error(
-                    "This node may have forgotten votes on the layout, and cannot store that: {f}",
-                    f=f.value,
-                )
-            )
-        # The incarnation was rolled back too, so peers would refuse requests that carry it as too
-        # old. A change of the member record makes gossip claim a higher one.
-        begun = self._node_state.start_actor_epoch(actor_epoch, refill=sure)
-        meta = self._identity.meta() + b"%d" % actor_epoch
-        return begun.addCallback(lambda _: self._gossip.update_description(meta=meta))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
@@ -30,16 +29,8 @@ class TcpFallback:
     refusal: str = ""
     """The reason why the last member that was asked refuses this node, or "" if it does not."""
 
-    def probe(self, member: MemberRecord) -> Deferred[Outcome]:
+    async def probe(self, member: MemberRecord) -> Outcome:
         """Ask the process at a member's address for its name."""
-        return Deferred.fromCoroutine(self._probe(member))
-
-    def exchange(self, effect: ExchangeState, state: State) -> Deferred[State]:
-        """Send a full state. The result fires with the peer's state, or fails with
-        `PeerUnreachable`."""
-        return Deferred.fromCoroutine(self._exchange(effect, state))
-
-    async def _probe(self, member: MemberRecord) -> Outcome:
         try:
             hello = await self.dialer.dial(member.name, member.address).hello(self.timeout)
         except PeerUnreachable as error:
@@ -50,7 +41,8 @@ class TcpFallback:
         same = (hello.name, hello.cluster_name) == (member.name, self.cluster)
         return "answered" if same else "other"
 
-    async def _exchange(self, effect: ExchangeState, state: State) -> State:
+    async def exchange(self, effect: ExchangeState, state: State) -> State:
+        """Send a full state, and return the peer's. Raises `PeerFault`."""
         replica = self.dialer.dial(effect.name, effect.address)
         try:
             body = await replica.exchange_state(encode_state(state), self.timeout)

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+import attrs
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
@@ -54,46 +55,35 @@ Batch = dict[Deferred[PeerReply], PeerRequest]
 """Requests in their order, each under the Deferred that waits for its reply."""
 
 
+@attrs.define(eq=False, slots=False)
 class BatchQueue:
-    """A queue of requests to the member `peer`, with at most `in_flight_max` batches on their way.
+    """The requests to the member `peer`, with at most `in_flight_max` batches on their way."""
 
-    `send` sends one batch, and returns one reply for each request, in the same order. The set
-    `filled` contains this queue while requests wait in it. `is_slow()` returns True while a batch
-    may wait for a slow disk. Then more are sent if the last one is late. With `gathers`, a busy
-    node fills a batch before it sends it.
-    """
-
-    def __init__(
-        self,
-        peer: str,
-        clock: IReactorTime,
-        send: Send,
-        in_flight_max: int = 1,
-        filled: set[BatchQueue] | None = None,
-        is_slow: Callable[[], bool] = lambda: False,
-        gathers: bool = False,
-    ) -> None:
-        self.peer = peer
-        self._filled = filled if filled is not None else set()
-        self._clock = clock
-        self._send = send
-        self._in_flight_max = in_flight_max
-        self._is_slow = is_slow
-        self._gathers = gathers
-        self._last_count = 0
-        """Requests in the last batch. After a single one, the next does not wait for company."""
-        self._in_flight = 0
-        """Batches on their way for which others wait."""
-        self._alone = 0
-        """Large requests on their way for which no others wait."""
-        self._sent_at = 0.0
-        """Time when the last batch was sent."""
-        self._flushing = False
-        self._queue: deque[tuple[PeerRequest, Deferred[PeerReply], int]] = deque()
-        self._queued_bytes = 0
-        self._gave_up = 0
-        """Requests that callers cancelled since the queue was last cleared of them."""
-        self._under_way: dict[Deferred[Replies], Batch] = {}
+    peer: str
+    _clock: IReactorTime
+    _send: Send
+    """Sends one batch, and returns one reply for each request, in the same order."""
+    _in_flight_max: int = 1
+    _filled: set[BatchQueue] = attrs.field(factory=set)
+    """Contains this queue while requests wait in it."""
+    _is_slow: Callable[[], bool] = lambda: False
+    """True while a batch may wait for a slow disk. Then more are sent if the last one is late."""
+    _gathers: bool = False
+    """True if a busy node fills a batch before it sends it."""
+    _last_count: int = 0
+    """Requests in the last batch. After a single one, the next does not wait for company."""
+    _in_flight: int = 0
+    """Batches on their way for which others wait."""
+    _alone: int = 0
+    """Large requests on their way for which no others wait."""
+    _sent_at: float = 0.0
+    """Time when the last batch was sent."""
+    _flushing: bool = False
+    _queue: deque[tuple[PeerRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
+    _queued_bytes: int = 0
+    _gave_up: int = 0
+    """Requests that callers cancelled since the queue was last cleared of them."""
+    _under_way: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         """Queue one request. The Deferred fires with its reply.

@@ -10,17 +10,14 @@ repeated.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 import attrs
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.endpoints import (
-    HostnameEndpoint,
-    TCP4ClientEndpoint,
-    TCP6ClientEndpoint,
-)
+from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import (
     IAddress,
@@ -345,24 +342,17 @@ class PeerAgent:
 
 
 @implementer(IStreamClientEndpoint)
+@attrs.define(eq=False)
 class _SecuredEndpoint:
     """An endpoint whose connections use TLS.
 
     Twisted's `wrapClientTLS` does the same, but with the global reactor.
     """
 
-    def __init__(
-        self, endpoint: IStreamClientEndpoint, dialler: MemberDialler, reactor: Any
-    ) -> None:
-        self._endpoint, self._dialler, self._reactor = endpoint, dialler, reactor
+    _endpoint: IStreamClientEndpoint
+    _dialler: MemberDialler
+    _reactor: Any
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         secured = TLSMemoryBIOFactory(self._dialler, True, protocolFactory, self._reactor)
-        return self._endpoint.connect(secured).addCallback(_unwrap)
-
-
-def _unwrap(protocol: IProtocol) -> IProtocol:
-    """Return the protocol that talks inside a TLS connection."""
-    secured: Any = protocol
-    inside: IProtocol = secured.wrappedProtocol
-    return inside
+        return self._endpoint.connect(secured).addCallback(attrgetter("wrappedProtocol"))

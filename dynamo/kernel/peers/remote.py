@@ -40,15 +40,10 @@ class RemoteReplica:
         self._queues: dict[Lane, BatchQueue] = {}
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
-        if self._is_too_old_for(op.since):
+        since = op.since
+        if since > FORWARDED_WRITES and UNKNOWN < self._protocol.version_of(self.name) < since:
             return self._call_older(op)
         return (self._queues.get(op.lane) or self._add_queue(op.lane)).call(op)
-
-    def _is_too_old_for(self, version: int) -> bool:
-        """Return True if the peer is known to speak only versions before this one."""
-        if version == FORWARDED_WRITES:
-            return False
-        return UNKNOWN < self._protocol.version_of(self.name) < version
 
     def _call_older(self, op: PeerRequest) -> Deferred[PeerReply]:
         """Do without sending `op`, because the peer would refuse the whole batch for it."""
@@ -87,10 +82,6 @@ class RemoteReplica:
         return Deferred.fromCoroutine(self._write_chunk(digest, data, upload))
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
-        """Return the peer's name, its state, and what it has seen of `asker` (or of all members).
-
-        `timeout` is in seconds. Raises `PeerUnreachable` or `PeerBroke`.
-        """
         path = "/peer/hello" + (f"?for={quote(asker)}" if asker else "")
         _, data = await self._link.ask("GET", path, timeout=timeout)
         try:
@@ -99,7 +90,6 @@ class RemoteReplica:
             raise PeerBroke(self.name or self.address, error.detail) from None
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
-        """Send this node's list of members, and return the peer's. `timeout` is in seconds."""
         code, data = await self._link.ask("POST", "/peer/state", state, timeout)
         if code == 400 and b"other_cluster" in data:
             raise PeerBroke(self.name or self.address, "belongs to another cluster.name")

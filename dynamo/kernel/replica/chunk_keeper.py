@@ -15,7 +15,6 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
@@ -25,7 +24,6 @@ LOOK_S = 15.0
 
 SECONDS_MAX = 3600.0
 """The longest time for which one request can keep chunks."""
-
 
 CHUNKS_AT_ONCE = 1000
 """Chunks that are looked for between two commits. A large file has hundreds of thousands."""
@@ -46,13 +44,9 @@ class ChunkKeeper:
         """Return the handler of each request that other nodes may send."""
         return {ChunksKeep: lambda op: Deferred.fromCoroutine(self._keep(op))}
 
-    @property
-    def _uses(self) -> ChunkUses:
-        return self.records.uses
-
     async def _keep(self, op: ChunksKeep) -> PeerReply:
         until = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
-        self.records.free(self._uses.renew_reader(op.reader, op.digests, until))
+        self.records.free(self.records.uses.renew_reader(op.reader, op.digests, until))
         self._look_later()
         missing: list[bytes] = []
         for at in range(0, len(op.digests), CHUNKS_AT_ONCE):
@@ -62,13 +56,13 @@ class ChunkKeeper:
         return ChunksReply(tuple(missing))
 
     def _look_later(self) -> None:
-        if self._uses.may_expire and self._timer is None:
+        if self.records.uses.may_expire and self._timer is None:
             self._timer = self.clock.callLater(LOOK_S, self._look)
-        elif self._timer is not None and not self._uses.may_expire:
+        elif self._timer is not None and not self.records.uses.may_expire:
             self._timer.cancel()
             self._timer = None
 
     def _look(self) -> None:
         self._timer = None
-        self.records.free(self._uses.expire(self.clock.seconds()))
+        self.records.free(self.records.uses.expire(self.clock.seconds()))
         self._look_later()

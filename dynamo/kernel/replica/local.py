@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.python.failure import Failure
 
@@ -36,31 +37,20 @@ SCAN_BYTES = 2 * 1024 * 1024
 """A reply to a scan ends after so many keys, or so many bytes of keys and metadata."""
 
 
+@attrs.define(eq=False, slots=False)
 class LocalReplica:
-    """The data stored on this node, with the same interface as another node's.
+    """The data stored on this node, with the same interface as another node's."""
 
-    `hybrid` has the highest stamp that this node has given or seen.
-    """
+    name: str
+    _records: RecordStore
+    _buckets: BucketTable
+    _read_dependencies: ReadDependencies
+    _tree_responder: TreeResponder
+    _reserver: DotReserver
+    _hybrid: HybridClock
+    """Has the highest stamp that this node has given or seen."""
 
-    def __init__(
-        self,
-        name: str,
-        records: RecordStore,
-        buckets: BucketTable,
-        *,
-        read_dependencies: ReadDependencies,
-        tree_responder: TreeResponder,
-        reserver: DotReserver,
-        hybrid: HybridClock,
-    ) -> None:
-        self.name = name
-        self._records = records
-        self._chunks = records.chunks
-        self._buckets = buckets
-        self._read_dependencies = read_dependencies
-        self._tree_responder = tree_responder
-        self._reserver = reserver
-        self._hybrid = hybrid
+    def __attrs_post_init__(self) -> None:
         self.handlers: dict[type[PeerRequest], Handler] = {
             peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
@@ -72,8 +62,8 @@ class LocalReplica:
             peer_messages.ChunksMissing: self._chunks_missing,
             peer_messages.ChunksVerify: self._chunks_verify,
             peer_messages.ChunksDiscard: self._chunks_discard,
-            peer_messages.Inspect: self._inspect_loaded,
-            peer_messages.StampRead: self._stamp_loaded,
+            peer_messages.Inspect: partial(self._when_loaded, self._inspect),
+            peer_messages.StampRead: partial(self._when_loaded, self._stamp),
         }
 
     @property
@@ -153,16 +143,16 @@ class LocalReplica:
         return done
 
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:
-        return self._chunks.read(digest).addErrback(self._unread, digest)
+        return self._records.chunks.read(digest).addErrback(self._unread, digest)
 
     def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
         self._records.free(self._records.uses.add_upload(digest, upload))
-        if self._chunks.has(digest):
+        if self._records.chunks.has(digest):
             # The chunk may be being deleted at this very moment. Write it after that.
             written = self._records.committer.between_commits(lambda: None)
-            written.addCallback(lambda _: self._chunks.write(digest, data))
+            written.addCallback(lambda _: self._records.chunks.write(digest, data))
         else:
-            written = self._chunks.write(digest, data)
+            written = self._records.chunks.write(digest, data)
         return written.addErrback(self._not_written, digest, upload)
 
     def _not_written(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
@@ -188,8 +178,9 @@ class LocalReplica:
         awaits = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
         return peer_messages.ReadReply(record, awaits)
 
-    def _stamp_loaded(self, op: peer_messages.StampRead) -> PeerReply | Deferred[PeerReply]:
-        return self._records.when_loaded([(op.bucket_id, op.key)], partial(self._stamp, op))
+    def _when_loaded(self, handler: Handler, op: Any) -> Any:
+        """Answer a request about one key as soon as its record is in memory."""
+        return self._records.when_loaded([(op.bucket_id, op.key)], partial(handler, op))
 
     def _stamp(self, op: peer_messages.StampRead) -> PeerReply:
         record, is_lost = self._records.read_replaced(op.bucket_id, op.key, whole=False)
@@ -283,9 +274,6 @@ class LocalReplica:
         # A large file has so many chunks that the writes of this batch must not wait for them.
         self._records.free(op.digests)
         return peer_messages.ChunksReply(())
-
-    def _inspect_loaded(self, op: peer_messages.Inspect) -> PeerReply | Deferred[PeerReply]:
-        return self._records.when_loaded([(op.bucket_id, op.key)], partial(self._inspect, op))
 
     def _inspect(self, op: peer_messages.Inspect) -> PeerReply:
         owned, held, targets = self._records.read_owned_and_held(op.bucket_id, op.key, whole=False)

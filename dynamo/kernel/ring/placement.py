@@ -76,11 +76,13 @@ def place_partitions(
     per_copy = _WALK_PER_COPY
     while True:
         limit = inf if len(names) <= per_copy * copies else float(per_copy)
-        layout = _Layout(rank_nodes(names, node_rates, partitions, limit), wanted, spread, copies)
-        if layout.settle():
-            owners = _arrange(layout)
-            orders = [array("I", map(itemgetter(1), walk)) for walk in layout.walks]
-            return Placement(owners, orders, wanted, layout.load)
+        assignment = _Assignment(
+            rank_nodes(names, node_rates, partitions, limit), wanted, spread, copies
+        )
+        if assignment.settle():
+            owners = _arrange(assignment)
+            orders = [array("I", map(itemgetter(1), walk)) for walk in assignment.walks]
+            return Placement(owners, orders, wanted, assignment.load)
         # The walks were too short, so rank more nodes.
         per_copy *= 2
 
@@ -93,7 +95,7 @@ def _cap(share: float, mean: float, partitions: int) -> int:
     return min(partitions, max(ceil(share - 1e-9), floor(share * (1 + 0.5 / sqrt(mean)))))
 
 
-class _Layout:
+class _Assignment:
     """The owners while they are being chosen.
 
     At first, each partition takes the first nodes of its walk. Then each node above its cap gives
@@ -240,23 +242,23 @@ class _Layout:
         return None
 
 
-def _arrange(layout: _Layout) -> list[tuple[int, ...]]:
+def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
     """Put the owners of each partition in order.
 
     A bucket with k copies uses the first k owners only. So for every k, each node should be among
     the first k owners in a fair part of its partitions. Different zones come first, then the order
     of the walk counts.
     """
-    copies, zone_of = layout.copies, layout.spread.zone_of
-    among = [[0] * len(layout.load) for _ in range(copies)]
-    fair = [[(k + 1) * CAP * held / copies for held in layout.load] for k in range(copies)]
+    copies, zone_of = assignment.copies, assignment.spread.zone_of
+    among = [[0] * len(assignment.load) for _ in range(copies)]
+    fair = [[(k + 1) * CAP * held / copies for held in assignment.load] for k in range(copies)]
     result: list[tuple[int, ...]] = []
-    for owners, walk in zip(layout.owners, layout.walks, strict=True):
+    for owners, walk in zip(assignment.owners, assignment.walks, strict=True):
         left = [node for _, node in walk if node in owners]
         chosen: list[int] = []
         while len(left) > 1:
             k = len(chosen)
-            choice = _fresh_zones(left, chosen, zone_of) if layout.zoned and chosen else left
+            choice = _fresh_zones(left, chosen, zone_of) if assignment.zoned and chosen else left
             node = _least_used(choice, among[k], fair[k])
             chosen.append(node)
             left.remove(node)

@@ -67,7 +67,7 @@ class Ring:
     """
 
     def __init__(self, members: Iterable[RingMember], partitions: int, copies: int) -> None:
-        self.members = tuple(sorted(members, key=_name))
+        self.members = tuple(sorted(members, key=lambda member: member.name))
         """All members, sorted by name."""
         self.partitions = partitions
         self.copies = copies
@@ -186,15 +186,12 @@ class Ring:
                 key=lambda n: blake2b(self.hosts[n].encode(), digest_size=8, key=key).digest()
             )
             waiting += rest
-        counts: dict[str, int] = {}
-        for node in owners:
-            zone = self._zones[node]
-            counts[zone] = counts.get(zone, 0) + 1
+        counts = Counter(self._zones[node] for node in owners)
         rounds: list[tuple[int, int, int]] = []
         for index, node in enumerate(waiting):
             zone = self._zones[node]
-            rounds.append((counts.get(zone, 0), index, node))
-            counts[zone] = counts.get(zone, 0) + 1
+            rounds.append((counts[zone], index, node))
+            counts[zone] += 1
         # Prefer zones with few copies, then follow the walk.
         rounds.sort()
         return self._members_for(partition, [node for _, _, node in rounds])
@@ -211,10 +208,6 @@ def position(bucket_id: bytes, key: bytes) -> bytes:
     the file's key, a NUL and a name of its own. So it lies on the same nodes as the file.
     """
     return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=8).digest()
-
-
-def _name(member: RingMember) -> str:
-    return member.name
 
 
 def _digest(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:

@@ -22,7 +22,8 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
-from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeControl, RingChangeStatus
+from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
+from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.rebalance.partition_pull import BYTES_PER_S, KEYS_PER_S
 from dynamo.kernel.ring.layout.change_plan import (
     HERE,
@@ -155,7 +156,7 @@ class RingApi:
     """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
 
     view: ClusterView
-    changing: RingChangeControl
+    changing: RingChanges
 
     underway: Callable[[], RingChangeStatus]
     """Returns this node's progress with a change of the ring."""
@@ -246,7 +247,7 @@ class RingApi:
             f"{asked.name} leaves the ring once the other members have new copies of its data",
         )
 
-    def _ring_control(self, request: Request) -> RingChangeControl:
+    def _ring_control(self, request: Request) -> RingChanges:
         # If this process was stopped for hours, the request may be as old. Its client may have
         # given up, and would not expect the change any more.
         require_client(request.has_client_left)
@@ -291,7 +292,7 @@ class RingApi:
 
 
 def change_json(
-    view: ClusterView, changing: RingChangeControl, underway: RingChangeStatus
+    view: ClusterView, changing: RingChanges, underway: RingChangeStatus
 ) -> RingChangeJson | None:
     """Return the JSON that describes the change of the ring in progress, or None."""
     layout = layout_of(view)

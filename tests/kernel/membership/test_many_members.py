@@ -305,7 +305,7 @@ def test_actors_learnt_during_a_commit_are_stored_by_the_next_one() -> None:
     engine = MemoryEngine()
     node_state = NodeState(engine, GroupCommitter(engine, later))
     nobody: Any = None
-    naming = ActorAllocator(node_state, nobody, nobody, nobody, nobody)
+    naming = ActorAllocator(node_state, nobody, nobody, nobody)
     for name in MANY:
         naming.note(name, name)
     commits = 0
@@ -324,7 +324,7 @@ def test_the_latest_actor_of_a_member_is_remembered() -> None:
     engine = MemoryEngine()
     node_state = NodeState(engine, GroupCommitter(engine, lambda call: succeed(call())))
     nobody: Any = None
-    naming = ActorAllocator(node_state, nobody, nobody, nobody, nobody)
+    naming = ActorAllocator(node_state, nobody, nobody, nobody)
     for actor in ("n2", "n2~3", "n2", "n2~2", ""):
         naming.note("n2", actor)
     assert node_state.actors == {"n2": "n2~3"}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -31,17 +33,21 @@ class Scene:
         self.renewals: list[Deferred[None]] = []
         self.sure: list[bool] = []
         self.went_on = 0
-        self.rollback = RollbackDetector(OPENED, self.clock, self._renew)
+        identity = Mock(clock=self.clock, meta=bytes)
+        identity.node_state.start_actor_epoch = self._renew
+        self.rollback = RollbackDetector(OPENED, identity, Mock(), Random(1))
 
-    def _renew(self, sure: bool) -> Deferred[None]:
-        self.sure.append(sure)
+    def _renew(self, actor_epoch: int, refill: bool) -> Deferred[None]:
+        self.sure.append(refill)
         self.renewals.append(Deferred())
         return self.renewals[-1]
 
-    def renews(self, *hellos: NodeInfo) -> bool:
-        return self.rollback.renew_epoch_if_reset(hellos, self._after)
+    def renews(self, *hellos: NodeInfo, silent: bool = False) -> bool:
+        if renewed := self.rollback.renew_epoch_if_reset(hellos, silent=silent):
+            renewed.addCallback(self._after)
+        return self.rollback.is_renewing
 
-    def _after(self) -> None:
+    def _after(self, _: None) -> None:
         self.went_on += 1
 
 
@@ -57,11 +63,11 @@ def test_a_node_takes_a_new_actor_epoch_if_a_peer_does_not_answer() -> None:
     scene = Scene()
     told = hello(MessageOrigin("n1", 7, "before", 100))
     assert not scene.renews(told)
-    assert scene.rollback.renew_epoch_if_reset([told], scene._after, silent=True)
+    assert scene.renews(told, silent=True)
     assert len(scene.renewals) == 1
     scene.renewals[0].callback(None)
     assert scene.went_on == 1
-    assert not scene.rollback.renew_epoch_if_reset([told], scene._after, silent=True)
+    assert not scene.renews(told, silent=True)
     assert len(scene.renewals) == 1
     later = hello(MessageOrigin("n1", 7, "before", 101))
     assert scene.renews(later), "now it is sure"

@@ -121,10 +121,10 @@ class HostMembers:
         """Return a host's members up to the first one that is neither in the ring nor ready."""
 
         def is_ready(name: str) -> bool:
-            known = self.peers.by_name.get(name)
-            if known is None or known.member.role is Role.LEAVING or known.problem:
+            peer = self.peers.by_name.get(name)
+            if peer is None or peer.member.role is Role.LEAVING or peer.problem:
                 return layout.knows(name)
-            return layout.knows(name) or known.can_join(layout)
+            return layout.knows(name) or peer.can_join(layout)
 
         further = takewhile(is_ready, (member_name(first.name, i) for i in range(1, count)))
         return (first, *(replace(first, name=name) for name in further))

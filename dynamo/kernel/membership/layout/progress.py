@@ -64,9 +64,9 @@ class ProgressHost(Protocol):
 class LayoutProgress:
     """The progress of all members. `mine` is that of this node, whose name is `me`."""
 
-    def __init__(self, me: str, known: ProgressHost, mine: OwnProgress) -> None:
+    def __init__(self, me: str, host: ProgressHost, mine: OwnProgress) -> None:
         self._me = me
-        self._known = known
+        self._host = host
         self._mine = mine
         self._untaken_of: tuple[object, tuple[str, ...]] = (None, ())
         """The last result of `_untaken`, with what it was computed from."""
@@ -94,27 +94,27 @@ class LayoutProgress:
         if now >= self._asked_at + ASK_S * max(1, len(layout.members) / 100):
             self._asked_at = now
             if not self.is_acked_by_all(layout):
-                self._known.ask_again(self._last["use"])
+                self._host.ask_again(self._last["use"])
             elif not self._are_ready(layout):
-                self._known.ask_again(self._last["ready"])
+                self._host.ask_again(self._last["ready"])
 
     def acked_layout(self, name: str) -> int:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
         if name == self._me:
             return self._mine.acked_version
-        record = self._known.record(name)
+        record = self._host.record(name)
         return record.layout if record is not None else 0
 
     def synced_layout(self, name: str) -> int:
         """Return the latest layout version for which a member holds all the data it has to hold."""
         if name == self._me:
             return self._mine.synced
-        record = self._known.record(name)
+        record = self._host.record(name)
         return record.synced if record is not None else 0
 
     def is_running(self, name: str) -> bool:
         """Return True if a member is believed to be up."""
-        record = self._known.record(name)
+        record = self._host.record(name)
         return name == self._me or (record is not None and record.is_running)
 
     def is_awaited(self, layout: Layout, name: str) -> bool:
@@ -122,7 +122,7 @@ class LayoutProgress:
         if name == self._me:
             return True
         is_overdue = self._overdue == layout.version
-        return self.is_running(name) and not (is_overdue and self._known.blocker(name))
+        return self.is_running(name) and not (is_overdue and self._host.blocker(name))
 
     def can_agree(self, layout: Layout) -> bool:
         """Return True if enough members are up to decide on a layout.
@@ -213,7 +213,7 @@ class LayoutProgress:
                 f"{host} is down. Start it again. If it is gone for good, remove it, which loses "
                 f"the files that no other node has: `dynamo ring remove {quote(host)}`."
             )
-        return f"{name} is up, but {self._known.blocker(name)}. `dynamo doctor` says what to do."
+        return f"{name} is up, but {self._host.blocker(name)}. `dynamo doctor` says what to do."
 
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a change does not go on, if the reason has lasted. Call it regularly, with the
@@ -240,14 +240,12 @@ class LayoutProgress:
         if layout.stage == "steady" or mine.second_ring is None:
             return ()
         follows = frozenset(
-            [
-                name
-                for name in layout.names()
-                if self.is_awaited(layout, name) or self._uses_while_going(layout, name)
-            ]
+            n
+            for n in layout.names()
+            if self.is_awaited(layout, n) or (going and self.acked_layout(n) >= layout.version)
         )
         # The result is kept for the same reason as in `_untaken`.
-        case = (layout.version, self._known.copy_counts(), follows)
+        case = (layout.version, self._host.copy_counts(), follows)
         if self._left_behind_of[0] != case:
             behind = owners_left_behind(
                 mine.second_ring if going else mine.ring,
@@ -258,9 +256,6 @@ class LayoutProgress:
             )
             self._left_behind_of = case, behind
         return self._left_behind_of[1]
-
-    def _uses_while_going(self, layout: Layout, name: str) -> bool:
-        return layout.stage == "going" and self.acked_layout(name) >= layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if no member lacks anything for the next step."""
@@ -273,7 +268,7 @@ class LayoutProgress:
         there = self.is_awaited(layout, name)
         if layout.role(name) == "joining":
             # Nobody needs its data, so it would only take copies away if it cannot keep them.
-            there = there and not self._known.blocker(name)
+            there = there and not self._host.blocker(name)
         uses, synced = self.acked_layout(name), self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 
@@ -283,7 +278,7 @@ class LayoutProgress:
         mine = self._mine
         if layout.stage != "coming" or mine.second_ring is None:
             return ()
-        names, copy_counts = layout.names(), self._known.copy_counts()
+        names, copy_counts = layout.names(), self._host.copy_counts()
         synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
         there = frozenset([n for n in names if self.is_awaited(layout, n)])
         # Comparing two rings is slow, so the result is kept until one of these values changes.

@@ -19,13 +19,12 @@ KEPT = 4
 class RingCache:
     """The rings by their members.
 
-    They have as many partitions and copies as `none`, an empty ring. `in_thread` runs a long
+    They have as many partitions and copies as `empty_ring`. `in_thread` runs a long
     computation, in another thread if the node has one.
     """
 
-    def __init__(self, none: Ring, in_thread: Run) -> None:
-        self._none = none
-        self._in_thread = in_thread
+    def __init__(self, empty_ring: Ring, in_thread: Run) -> None:
+        self._empty_ring, self._in_thread = empty_ring, in_thread
         self._built: dict[tuple[RingMember, ...], Ring] = {}
 
     async def prepare(self, layout: Layout) -> None:
@@ -41,7 +40,7 @@ class RingCache:
         return ring
 
     def _build(self, members: tuple[RingMember, ...]) -> Ring:
-        return Ring(members, self._none.partitions, self._none.copies)
+        return Ring(members, self._empty_ring.partitions, self._empty_ring.copies)
 
     def _keep(self, members: tuple[RingMember, ...], ring: Ring) -> None:
         self._built.pop(members, None)

@@ -31,7 +31,7 @@ PATIENCE_S = 5.0
 
 @attrs.define(eq=False)
 class RingChanges:
-    """The `RingChangeControl` of a running node."""
+    """Changes of the ring that operators begin, and what holds them up."""
 
     layouts: LayoutService
     view: ClusterView
@@ -44,12 +44,19 @@ class RingChanges:
         return self.layouts.waits_for()
 
     async def leave(self, *, force: bool = False) -> Layout:
+        """Begin to remove this node from the ring, and return the layout that says so.
+
+        If fewer than N members would be left, `force` is needed. Raises `Refused` if the change is
+        not possible now, and `NotReady` if too few members agree in time.
+        """
         return await self._take_out("leave", host_of(self.layouts.me.name), force)
 
     async def remove(self, name: str, *, force: bool = False) -> Layout:
+        """Do as `leave`, for a member that is down for good. Also raises `NoSuchMember`."""
         return await self._take_out("remove", name, force)
 
     async def cancel_leave(self) -> Layout:
+        """Cancel a `leave` that is not complete yet."""
         host = host_of(self.layouts.me.name)
 
         def make(base: Layout) -> Layout | None:

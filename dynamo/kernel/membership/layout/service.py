@@ -26,13 +26,9 @@ from twisted.internet.task import deferLater
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
-from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.layout.host_processes import HostMembers
-from dynamo.kernel.membership.layout.progress import (
-    FOLLOW_S,
-    LayoutProgress,
-    ProgressHost,
-)
+from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressHost
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.membership.peer_table import PeerTable
@@ -48,7 +44,14 @@ from dynamo.kernel.ring.layout.layout import (
 from dynamo.kernel.ring.layout.paxos import AcceptorState, decided_alone
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.wire import control_messages
+from dynamo.kernel.wire.control_messages import (
+    LayoutAccept,
+    LayoutLearn,
+    LayoutPrepare,
+    LayoutRead,
+    LayoutReply,
+    vote,
+)
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Run
@@ -80,14 +83,11 @@ to do."""
 log = make_logger()
 
 
-class LayoutHost(ProgressHost, Protocol):
+class LayoutHost(ClusterView, ProgressHost, Protocol):
     """The knowledge about the members that the layout service needs."""
 
     peers: PeerTable
     processes: HostMembers
-
-    def replica(self, name: str) -> Replica:
-        """Return a member's replica. For this node's name it is the local one."""
 
     def may_take_part(self) -> bool:
         """Return True if this node has an actor and has asked all live members."""
@@ -115,8 +115,7 @@ class LayoutHost(ProgressHost, Protocol):
 class LayoutService:
     """The layout that this node uses, its votes on the next one, and its own proposals.
 
-    `me` is this node with the zone and weight of its configuration. `none` is a ring without
-    members.
+    `me` is this node with the zone and weight of its configuration.
     """
 
     _heard: int = 0
@@ -132,7 +131,7 @@ class LayoutService:
     def __init__(
         self,
         me: RingMember,
-        none: Ring,
+        empty_ring: Ring,
         layout_store: LayoutStore,
         in_flight: WorkInFlight,
         rng: Random,
@@ -147,8 +146,8 @@ class LayoutService:
         self._clock = clock
         self._host = host
         self.progress = LayoutProgress(me.name, host, self)
-        self._proposer = Proposer(me.name, host.replica, clock, self.progress.is_running)
-        self.rings = RingCache(none, in_thread)
+        self._proposer = Proposer(host, self.progress, clock)
+        self.rings = RingCache(empty_ring, in_thread)
         self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
         """Random values for a cluster that this node may found: its birth and the key its members
         share."""
@@ -161,7 +160,7 @@ class LayoutService:
         self._timer: IDelayedCall | None = None
         self._busy = self._fetching = self._stopped = self._poked = False
         self.layout = NONE
-        self.ring = none
+        self.ring = empty_ring
         """The ring that reads use."""
         self.second_ring: Ring | None = None
         """The second ring, whose owners must also get each write while the ring changes."""
@@ -224,14 +223,12 @@ class LayoutService:
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each message about layouts, for `LocalReplica.handlers`."""
         return {
-            control_messages.LayoutRead: lambda op: control_messages.LayoutReply(self.layout),
-            control_messages.LayoutPrepare: lambda op: self._vote(
-                op.version, lambda p: p.prepare(op.ballot)
-            ),
-            control_messages.LayoutAccept: lambda op: self._vote(
+            LayoutRead: lambda op: LayoutReply(self.layout),
+            LayoutPrepare: lambda op: self._vote(op.version, lambda p: p.prepare(op.ballot)),
+            LayoutAccept: lambda op: self._vote(
                 op.value.version, lambda p: p.add_accept(op.ballot, op.value)
             ),
-            control_messages.LayoutLearn: self._learn,
+            LayoutLearn: self._learn,
         }
 
     def _vote(
@@ -239,35 +236,33 @@ class LayoutService:
     ) -> Deferred[PeerReply]:
         if not self._layout_store.node_state.actor:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
-            return succeed(control_messages.LayoutReply(self.layout, yes=False))
+            return succeed(LayoutReply(self.layout, yes=False))
         voted = self._layout_store.vote(version, change)
-        return voted.addCallback(lambda said: control_messages.vote(self.layout, *said))
+        return voted.addCallback(lambda said: vote(self.layout, *said))
 
-    def _learn(self, op: control_messages.LayoutLearn) -> Deferred[PeerReply]:
+    def _learn(self, op: LayoutLearn) -> Deferred[PeerReply]:
         adopted = Deferred.fromCoroutine(self.adopt(op.layout))
-        return adopted.addCallback(lambda _: control_messages.LayoutReply(self.layout))
+        return adopted.addCallback(lambda _: LayoutReply(self.layout))
 
     def layout_heard(self, name: str, version: int) -> None:
         """Fetch the layout of a member if the member uses a later version than this node."""
         self._heard = max(self._heard, version)
         if version > self.layout.version and not self._fetching and not self._stopped:
             self._fetching = True
-            fetched = Deferred.fromCoroutine(self.fetch(self._host.replica(name)))
-            fetched.addErrback(
-                lambda f: log.debug(
-                    "The layout of {n} could not be fetched: {f}", n=name, f=f.value
-                )
-            )
-            fetched.addBoth(self._fetched)
+            Deferred.fromCoroutine(self._fetch_from(name))
 
-    def _fetched(self, _: object) -> None:
+    async def _fetch_from(self, name: str) -> None:
+        try:
+            await self.fetch(self._host.replica(name))
+        except Exception as error:
+            log.debug("The layout of {n} could not be fetched: {f}", n=name, f=error)
         self._fetching = False
 
     async def fetch(self, replica: Replica) -> None:
         """Ask a peer for its layout, and take it over if it is later. Raises the errors of the
         request."""
-        reply = await replica.call(control_messages.LayoutRead())
-        if isinstance(reply, control_messages.LayoutReply):
+        reply = await replica.call(LayoutRead())
+        if isinstance(reply, LayoutReply):
             await self.adopt(reply.layout)
 
     async def adopt(self, layout: Layout) -> None:
@@ -492,9 +487,7 @@ class LayoutService:
             return None
         if not layout.version:
             founders = self._host.processes.founders()
-            return (
-                (lambda base: _found(base, founders, self._birth, self._key)) if founders else None
-            )
+            return partial(self._found_cluster, founders) if founders else None
         mine = on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
         leaving = layout.in_ring(me.name) and not mine and not self._is_replacement
@@ -505,13 +498,17 @@ class LayoutService:
         if layout.stage == "steady":
             # This node may have forgotten a vote on the next version. If that version repeats the
             # present ring, the node can vote on the one after it as usual.
-            forgot = self._layout_store.forgot_until > layout.version and self.progress.can_agree(
-                layout
-            )
-            return (lambda base: _renew(base, layout.version)) if forgot else None
+            if self._layout_store.forgot_until > layout.version and self.progress.can_agree(layout):
+                return lambda base: base.renew() if base.version == layout.version else None
+            return None
         if not self.progress.can_advance(layout) or not self._is_next_proposer():
             return None
         return lambda base: self._next_step(base, layout.version)
+
+    def _found_cluster(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
+        # If two clusters meet that were founded separately, the one with more founders counts.
+        birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._birth
+        return None if base.version else base.found_cluster(founders, birth, self._key)
 
     def _next_step(self, base: Layout, version: int) -> Layout | None:
         """Return the next step of a change, or None if a member is not ready for it.
@@ -564,15 +561,13 @@ class LayoutService:
         by gossip."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
             if self.progress.is_running(name):
-                told = self._host.replica(name).call(control_messages.LayoutLearn(layout))
+                told = self._host.replica(name).call(LayoutLearn(layout))
                 told.addErrback(lambda f: f.trap(DynamoError) and None)
 
     def _not_decided(self, failure: Any) -> None:
         failure.trap(DynamoError)
-        log.info(
-            "This node could not change the ring yet, and tries again: {why}",
-            why=failure.getErrorMessage(),
-        )
+        why = failure.getErrorMessage()
+        log.info("This node could not change the ring yet, and tries again: {why}", why=why)
 
     def _adopted(self, _: object) -> None:
         self._busy = False
@@ -582,14 +577,3 @@ class LayoutService:
         if self._storing_since is None:  # With a full disk, the next try would fail at once too.
             self.check_soon()
         return result
-
-
-def _found(base: Layout, founders: Sequence[RingMember], birth: int, key: bytes) -> Layout | None:
-    if base.version:
-        return None
-    # If two clusters meet that were founded separately, the one with more founders counts.
-    return base.found_cluster(founders, (count_hosts(founders) - 1 << BIRTH_BITS) + birth, key)
-
-
-def _renew(base: Layout, version: int) -> Layout | None:
-    return base.renew() if base.version == version else None

@@ -202,21 +202,20 @@ def refusal_reason(
     """
     if not layout.knows(name):
         return NoSuchMember(name)
-    here = any(liveness.get(member, "dead") in HERE for member in layout.members_of(name))
-    staying = without(layout.next_members, name)
-    left = count_hosts(staying)
-    few = left < copies_wanted and not force and staying != layout.next_members
-    for holds, code, why in (
-        (not is_first(name), "not_a_host", _only_a_process(name)),
-        (layout.stage == "going", "change_under_way", NEARLY_THROUGH),
-        *_state_reasons(kind, name, here, host_of(me)),
-        *_progress_reasons(kind, name, layout),
-        (not staying, "last_member", _last(kind, name)),
-        (few, "too_few_members", _too_few(kind, name, left, copies_wanted)),
-    ):
-        if holds:
-            return Refused(code, why)
-    return None
+    if not is_first(name):
+        return Refused(
+            "not_a_host",
+            f"{name} is one process of {host_of(name)}. Name the whole host. To have fewer "
+            f"processes, lower node.processes on {host_of(name)} and restart it.",
+        )
+    if layout.stage == "going":
+        return Refused("change_under_way", NEARLY_THROUGH)
+    is_up = any(liveness.get(member, "dead") in HERE for member in layout.members_of(name))
+    return (
+        _refusal_by_liveness(kind, name, is_up, host_of(me))
+        or _refusal_by_role(kind, name, layout)
+        or _refusal_by_size(kind, name, layout, 0 if force else copies_wanted)
+    )
 
 
 def why_not(
@@ -236,80 +235,60 @@ def _changed(member: RingMember, change: RingChange) -> RingMember:
     return RingMember(member.name, zone, weight)
 
 
-Reason = tuple[bool, str, str]
-"""If the reason applies, the error code, and the text."""
+def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused | None:
+    """A live member leaves by itself and hands over its data. A dead one is removed by another."""
+    if kind == "remove" and name == me:
+        return Refused(
+            "leave_instead",
+            f"{name} cannot remove itself. Let it leave (dynamo ring leave {name}), or stop it and "
+            "remove it through another member.",
+        )
+    if kind == "remove" and is_up:
+        return Refused(
+            "not_dead",
+            f"{name} is up. Let it leave, so that it hands over its data (dynamo ring leave "
+            f"{name}). Or stop it first.",
+        )
+    if kind == "leave" and not is_up:
+        return Refused(
+            "not_alive",
+            f"{name} is down and cannot hand over its data. Start it again, or remove it (dynamo "
+            f"ring remove {name}).",
+        )
+    return None
 
 
-def _state_reasons(kind: str, name: str, here: bool, me: str) -> Iterator[Reason]:
-    """Yield reasons that concern the member's state.
-
-    A live member leaves by itself and hands over its data. A dead member is removed by another one.
-    """
-    yield (
-        kind == "remove" and name == me,
-        "leave_instead",
-        f"{name} cannot remove itself. Let it leave (dynamo ring leave {name}), or stop it and "
-        "remove it through another member.",
-    )
-    yield (
-        kind == "remove" and here,
-        "not_dead",
-        f"{name} is up. Let it leave, so that it hands over its data (dynamo ring leave {name}). "
-        "Or stop it first.",
-    )
-    yield (
-        kind == "leave" and not here,
-        "not_alive",
-        f"{name} is down and cannot hand over its data. Start it again, or remove it (dynamo ring "
-        f"remove {name}).",
-    )
+def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
+    """A joining member cannot leave, but it can be removed if it died. So can a leaving member,
+    which then need not come back to hand over its data."""
+    if not on_host(layout.next_members, name) and (kind == "leave" or name in layout.removed):
+        why = f"{name} is leaving already. `dynamo status` shows the progress."
+    elif kind == "leave" and not layout.in_ring(name):
+        why = f"{name} is still joining. Wait until it has joined, or stop it and remove it."
+    else:
+        return None
+    return Refused("change_under_way", why)
 
 
-def _progress_reasons(kind: str, name: str, layout: Layout) -> Iterator[Reason]:
-    """Yield reasons that concern an unfinished change of the same member.
-
-    A joining member cannot leave, but it can be removed if it died. So can a leaving member, which
-    then need not come back to hand over its data.
-    """
-    is_leaving = not any(m.name == name for m in layout.next_members)
-    yield (
-        is_leaving and (kind == "leave" or name in layout.removed),
-        "change_under_way",
-        f"{name} is leaving already. `dynamo status` shows the progress.",
-    )
-    yield (
-        kind == "leave" and not layout.in_ring(name),
-        "change_under_way",
-        f"{name} is still joining. Wait until it has joined, or stop it and remove it.",
-    )
-
-
-def _only_a_process(name: str) -> str:
-    host = host_of(name)
-    return (
-        f"{name} is one process of {host}. Name the whole host. To have fewer processes, lower "
-        f"node.processes on {host} and restart it."
-    )
-
-
-def _last(kind: str, name: str) -> str:
-    if kind == "leave":
-        return f"{name} is the last member. All data would be lost."
-    return (
-        f"All other members are leaving. If {name} is gone for good, start an empty node under the "
-        f"name {name}, which copies their data."
-    )
-
-
-def _too_few(kind: str, name: str, left: int, copies: int) -> str:
-    replace = (
-        f", or replace it by starting an empty node under the name {name}"
-        if kind == "remove"
-        else ""
-    )
-    return (
-        f"Without {name} there are {left} members for {copies} copies: add a node first{replace}, "
-        'or send {"force": true} to go on with fewer copies.'
+def _refusal_by_size(kind: str, name: str, layout: Layout, copies: int) -> Refused | None:
+    """The ring keeps at least one host, and one for each of `copies`."""
+    staying = without(layout.next_members, name)
+    if not staying and kind == "leave":
+        return Refused("last_member", f"{name} is the last member. All data would be lost.")
+    if not staying:
+        return Refused(
+            "last_member",
+            f"All other members are leaving. If {name} is gone for good, start an empty node under "
+            f"the name {name}, which copies their data.",
+        )
+    if (left := count_hosts(staying)) >= copies or staying == layout.next_members:
+        return None
+    other = f", or replace it by starting an empty node under the name {name}"
+    return Refused(
+        "too_few_members",
+        f"Without {name} there are {left} members for {copies} copies: add a node first"
+        f"{other if kind == 'remove' else ''}, or send "
+        '{"force": true} to go on with fewer copies.',
     )
 
 

@@ -1,4 +1,5 @@
 """Layouts: which ring reads use, and which second ring writes must reach during a change.
+
 All members agree on a sequence of layouts (`dynamo.kernel.ring.layout.paxos`). A change from ring A
 to ring B takes three of them:
 
@@ -221,13 +222,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def _names(self) -> tuple[frozenset[str], frozenset[str]]:
-        """Return the names in both rings.
-
-        They are cached, because each gossip update looks them up.
-        """
-        return frozenset(m.name for m in self.members), frozenset(
-            m.name for m in self.second_members
-        )
+        """The names in both rings. They are cached, because each gossip update looks them up."""
+        now, second = self.members, self.second_members
+        return frozenset(m.name for m in now), frozenset(m.name for m in second)
 
     @cached_property
     def _sorted_names(self) -> tuple[str, ...]:
@@ -245,16 +242,8 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         coming: bool = False,
         removed: tuple[str, ...] = (),
     ) -> Layout:
-        return Layout(
-            self.version + 1,
-            self.birth,
-            members,
-            second,
-            coming,
-            self.key,
-            removed,
-            self.former_births,
-        )
+        version, births = self.version + 1, self.former_births
+        return Layout(version, self.birth, members, second, coming, self.key, removed, births)
 
 
 NONE = Layout()

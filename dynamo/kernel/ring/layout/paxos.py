@@ -100,13 +100,13 @@ class LayoutProposal:
         """
         if name in self.acceptor_names and self.chosen is None:
             self._promises.setdefault(name, promise)
-            self._note(name, forgot)
+            self._forgot |= {name} if forgot else set()
 
     def add_accept(self, name: str, *, forgot: bool = False) -> None:
         """Count an acceptor's vote for the value."""
         if name in self.acceptor_names:
             self._accepts.add(name)
-            self._note(name, forgot)
+            self._forgot |= {name} if forgot else set()
 
     @property
     def heard(self) -> bool:
@@ -130,10 +130,6 @@ class LayoutProposal:
     @property
     def decided(self) -> bool:
         return self._enough(self._accepts)
-
-    def _note(self, name: str, forgot: bool) -> None:
-        if forgot:
-            self._forgot.add(name)
 
     def _enough(self, names: Set[str]) -> bool:
         if len(names) < self.needed:
