@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
+from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import batch_queue as lane_module
 from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
@@ -19,7 +20,6 @@ from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import BucketRead, ErrorReply, Merge, MergeReply
-from dynamo.ops.gauges import crowded
 
 
 class Peer:
@@ -407,6 +407,12 @@ def test_an_unknown_error_code_counts_as_a_fault_of_the_peer() -> None:
     peer.turn()
     peer.answer(0, [ErrorReply("odd", "what?")])
     assert isinstance(peer.heard["a"], PeerBroke)
+
+
+def crowded(committer: Any, view: Any, filled: set[BatchQueue]) -> bool:
+    cluster = SimpleNamespace(view=view, client=SimpleNamespace(filled=filled))
+    tasks: Any = SimpleNamespace(_cluster=cluster, _storage=SimpleNamespace(committer=committer))
+    return BackgroundTasks.is_crowded(tasks)
 
 
 def test_a_node_is_crowded_if_its_disk_or_a_queue_to_a_healthy_peer_is(
