@@ -141,7 +141,7 @@ def test_the_removal_of_one_of_two_lost_members_names_the_other() -> None:
     n1 = world.node("n1")
     finish(world, n1.changing.remove("n4"))
     world.run_for(3.0)
-    assert n1.changing.missing_members() == ["n5"]
+    assert n1.changing.layouts.missing_members() == ["n5"]
     (removal,) = (p for p, _ in n1.self_check.problems() if p.about == "n4")
     assert removal.says == "The removal of n4 waits, because n5 is away too."
     assert [r.command.split()[:4] for r in removal.do if r.command] == [
@@ -164,4 +164,4 @@ def test_requests_to_a_member_that_has_frozen_hold_up_no_layout() -> None:
     layout = finish(world, changing.remove("n5"))
     world.run_for(1.5)
     assert {changing.layouts.acked_layout(name) for name in ("n1", "n2", "n3")} == {layout.version}
-    assert changing.missing_members() == ["n4"]
+    assert changing.layouts.missing_members() == ["n4"]

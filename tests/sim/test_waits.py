@@ -40,7 +40,7 @@ def ended(world: World) -> bool:
 
 def until_ended(world: World) -> None:
     deadline = world.schedule.now + END_S
-    why = [world.node(name).changing.waits_for() for name in world.running()]
+    why = [world.node(name).changing.layouts.waits_for() for name in world.running()]
     assert world.schedule.run_while(lambda: not ended(world), deadline), why
 
 

@@ -85,6 +85,7 @@ class FakeOracle:
     def lags(self, row: bytes) -> bool:
         return False
 
+    @property
     def layout(self) -> Layout:
         return self.last
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from dynamo.features.first_release.members import first_release_members
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.wire.context_token import ContextTokens, Seal, signing_keys
+from dynamo.kernel.wire.context_token import ContextTokens, Seal
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 
 UNSIGNED_FORMAT = 1
@@ -23,8 +23,8 @@ class CompatibleTokens(ContextTokens):
     """The tokens of a cluster that may have run the first release."""
 
     def __init__(self, secrets: Sequence[str | None], view: ClusterView) -> None:
-        keys, self._view = signing_keys(secrets), view
-        super().__init__(lambda: [k for key in keys for k in ([key] if key else self._shared())])
+        super().__init__(secrets, view)
+        self._view = view
 
     def own_seal(self) -> Seal:
         return _UNSIGNED if first_release_members(self._view.protocol) else super().own_seal()
@@ -33,7 +33,7 @@ class CompatibleTokens(ContextTokens):
         seals = super().accepted_seals()
         return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
 
-    def _shared(self) -> list[bytes]:
+    def layout_keys(self) -> list[bytes]:
         """Return the keys of the layout. Members that ran the first release lack its random one."""
         layout, protocol = self._view.layout, self._view.protocol
         if not layout.key or not protocol.has_had_first_release:

@@ -16,7 +16,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.peers.certificates import member_certificate
+from dynamo.kernel.peers.member_tls import member_certificate
 from dynamo.kernel.peers.treq_client import PeerClient, peer_client
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 from twisted.internet.defer import Deferred
@@ -22,7 +21,7 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.wire.context_token import ContextTokens, signing_keys
+from dynamo.kernel.wire.context_token import ContextTokens
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -76,16 +75,9 @@ def build_coordinator(
     bodies = BodyTransfer(
         view=view, clock=clock, rng=rng, max_bytes=most, timeout=timeout, budget=budget
     )
-    tokens = _tokens(settings.cluster.listed_secrets, cluster)
+    secrets, older = settings.cluster.listed_secrets, cluster.older
+    tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
-
-
-def _tokens(secrets: Sequence[str | None], cluster: ClusterParts) -> ContextTokens:
-    """Return the signer of tokens. It uses the cluster's secret, or else the key of the layout."""
-    if cluster.older is not None:
-        return cluster.older.context_tokens(secrets)
-    keys, view = signing_keys(secrets), cluster.view
-    return ContextTokens(lambda: [key or view.layout.shared_key for key in keys])
 
 
 def _is_listened(

@@ -14,7 +14,7 @@ from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.peers.api import PeerApi
-from dynamo.kernel.peers.certificates import takes_plain
+from dynamo.kernel.peers.member_tls import takes_plain
 from dynamo.kernel.settings import Settings
 
 PEER_GRACE_S = 1.0

@@ -18,7 +18,6 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Any, Protocol
 
-import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -46,7 +45,6 @@ from dynamo.kernel.gossip.swim.member import MemberId
 from dynamo.kernel.gossip.swim.messages import KINDS, State
 from dynamo.kernel.gossip.swim.probing import Outcome
 from dynamo.kernel.gossip.swim.state import NEVER
-from dynamo.kernel.hosts import is_first, spoken_process
 from dynamo.log import FaultLog, make_logger
 from dynamo.runtime.stalls import timed
 
@@ -59,10 +57,6 @@ AT_ONCE_MAX = 100
 
 PERSIST_AGAIN_S = 1.0
 """Seconds until a failed write of the incarnation is tried again."""
-
-STALLED_S = 1.0
-"""Seconds for which this process must have stood still before the log warns of it. Any machine has
-shorter stops now and then."""
 
 MUTE_S = 0.3
 """Seconds for which datagrams must have waited for the disk before this node counts as mute."""
@@ -392,59 +386,3 @@ def _count_overflows(port: object) -> int:
 
 def _unforeseen(failure: Failure) -> None:
     log.failure("A step of the gossip protocol failed", failure=failure)
-
-
-_SAID = {
-    "udp_blocked": "{name} answers over TCP but not over UDP.",
-    "name_contended": "Another live node at {detail} is named {name!r} too. This node waits for it "
-    "to go. Give each node its own node.name.",
-    "other_cluster": "{name} belongs to cluster {detail!r}. Take it out of cluster.seeds.",
-    "refuted": "Other members reported this node as {name} ({detail}). It has told them that "
-    "it is up.",
-    "stalled": "This process did not run for {detail} s. Its host may be overloaded.",
-}
-"""The log line for each code of an `OperatorNotice`."""
-
-
-_WORDS = {
-    "joined": "is a member of this cluster",
-    "changed": "describes itself anew",
-    "suspected": "may be away",
-    "cleared": "is not away",
-    "failed": "is away",
-    "reaped": "is not known any more",
-}
-"""The log's words for each event."""
-
-
-@attrs.frozen
-class MemberEvent:
-    """A change of a member, as shown in the log and in `/v1/cluster`."""
-
-    at: float
-    """Wall-clock time in seconds since 1970."""
-    member: str
-    event: str
-    cause: str
-
-    def write(self, me: str, *, is_one_of_several: bool) -> None:
-        """Write the event to the log of the member `me`."""
-        # Most doubts are over in a moment. If not, the member's death gets a line.
-        is_doubt = self.event in ("changed", "suspected", "cleared")
-        # The processes of a host share one log, and people think of hosts.
-        is_of_process = is_one_of_several and self.event in ("failed", "returned")
-        is_news = is_first(me) and (is_first(self.member) or is_of_process)
-        name = spoken_process(self.member) if is_of_process else self.member
-        level = log.info if is_news and not is_doubt else log.debug
-        words = _WORDS.get(self.event, self.event)
-        level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
-
-
-def log_notice(notice: OperatorNotice) -> None:
-    """Write a notice for operators to the log."""
-    # A few lost datagrams are no fault. If UDP stays blocked, that is a problem of its own.
-    is_harmless = notice.code == "udp_blocked" or (
-        notice.code == "stalled" and float(notice.detail) < STALLED_S
-    )
-    level = log.debug if is_harmless else log.warn
-    level(_SAID[notice.code], name=notice.name, detail=notice.detail)

@@ -1,12 +1,21 @@
-"""The notices that a node went away or came back."""
+"""The notices that a node went away or came back, and the other lines of gossip in the log."""
 
 from __future__ import annotations
 
+import attrs
+
 from dynamo.kernel.events import TOGETHER_S, Notice, Tell
-from dynamo.kernel.gossip.swim.effects import MemberChanged
+from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import host_of
+from dynamo.kernel.hosts import host_of, is_first, spoken_process
+from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_time
+
+STALLED_S = 1.0
+"""Seconds for which this process must have stood still before the log warns of it. Any machine has
+shorter stops now and then."""
+
+log = make_logger()
 
 
 class MemberNotices:
@@ -45,13 +54,13 @@ class MemberNotices:
         host = host_of(member.name)
         running = self._running.setdefault(host, set())
         if member.is_running:
-            is_first, since = not running - {member.name}, self._away.pop(host, None)
+            is_only, since = not running - {member.name}, self._away.pop(host, None)
             running.add(member.name)
             self.died.pop(member.name, None)
             if change.event == "replaced" and self._is_disk_news(member.name, now):
                 text = f"{host} runs with a new disk. It copies its data from the other nodes."
                 return Notice("replaced", host, text, cause)
-            if change.event == "returned" and is_first:
+            if change.event == "returned" and is_only:
                 after = "" if since is None else f" after {spoken_time(now - since)}"
                 return Notice("returned", host, f"{host} is back{after}.", cause)
             return None
@@ -75,3 +84,59 @@ class MemberNotices:
             return True
         names.add(name)
         return False
+
+
+_SAID = {
+    "udp_blocked": "{name} answers over TCP but not over UDP.",
+    "name_contended": "Another live node at {detail} is named {name!r} too. This node waits for it "
+    "to go. Give each node its own node.name.",
+    "other_cluster": "{name} belongs to cluster {detail!r}. Take it out of cluster.seeds.",
+    "refuted": "Other members reported this node as {name} ({detail}). It has told them that "
+    "it is up.",
+    "stalled": "This process did not run for {detail} s. Its host may be overloaded.",
+}
+"""The log line for each code of an `OperatorNotice`."""
+
+
+_WORDS = {
+    "joined": "is a member of this cluster",
+    "changed": "describes itself anew",
+    "suspected": "may be away",
+    "cleared": "is not away",
+    "failed": "is away",
+    "reaped": "is not known any more",
+}
+"""The log's words for each event."""
+
+
+@attrs.frozen
+class MemberEvent:
+    """A change of a member, as shown in the log and in `/v1/cluster`."""
+
+    at: float
+    """Wall-clock time in seconds since 1970."""
+    member: str
+    event: str
+    cause: str
+
+    def write(self, me: str, *, is_one_of_several: bool) -> None:
+        """Write the event to the log of the member `me`."""
+        # Most doubts are over in a moment. If not, the member's death gets a line.
+        is_doubt = self.event in ("changed", "suspected", "cleared")
+        # The processes of a host share one log, and people think of hosts.
+        is_of_process = is_one_of_several and self.event in ("failed", "returned")
+        is_news = is_first(me) and (is_first(self.member) or is_of_process)
+        name = spoken_process(self.member) if is_of_process else self.member
+        level = log.info if is_news and not is_doubt else log.debug
+        words = _WORDS.get(self.event, self.event)
+        level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
+
+
+def log_notice(notice: OperatorNotice) -> None:
+    """Write a notice for operators to the log."""
+    # A few lost datagrams are no fault. If UDP stays blocked, that is a problem of its own.
+    is_harmless = notice.code == "udp_blocked" or (
+        notice.code == "stalled" and float(notice.detail) < STALLED_S
+    )
+    level = log.debug if is_harmless else log.warn
+    level(_SAID[notice.code], name=notice.name, detail=notice.detail)

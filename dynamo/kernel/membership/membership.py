@@ -32,9 +32,9 @@ from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role, with_invited
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Outcome
-from dynamo.kernel.gossip.udp import GossipProtocol, MemberEvent, log_notice
+from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
-from dynamo.kernel.interfaces import Liveness as Word
+from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.duplicate_node import has_to_yield
 from dynamo.kernel.membership.handshake import SOON_S, Handshakes
@@ -42,7 +42,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.member_notices import MemberNotices
+from dynamo.kernel.membership.member_notices import MemberEvent, MemberNotices, log_notice
 from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
@@ -120,7 +120,7 @@ class Membership:
         self.name, self.identity, self.protocol = me.name, identity, protocol
         self._clock, self._pauses, self._client, self._swim = clock, pauses, client, swim
         self._node_state, self._buckets = identity.node_state, identity.buckets
-        self._watchers: list[Callable[[str, Word], None]] = []
+        self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()
         """Fires when this node has left the ring for good, and can be stopped."""
@@ -255,9 +255,9 @@ class Membership:
                 self.gossip.report_request(name, True)
             return
         # Only the first failure in a row is news for gossip.
-        is_first = peer.doubted_until <= self._clock.seconds()
+        is_news = peer.doubted_until <= self._clock.seconds()
         self.handshakes.note_failure(peer)
-        if is_first:
+        if is_news:
             self.gossip.report_request(name, False)
 
     def remind(self, name: str) -> Deferred[None]:
@@ -266,7 +266,7 @@ class Membership:
         is_deaf = is_older and self.peers.health(name) is not PeerHealth.GREETING
         return self.gossip.remind(name, is_deaf=is_deaf)
 
-    def watch_members(self, changed: Callable[[str, Word], None]) -> None:
+    def watch_members(self, changed: Callable[[str, LivenessWord], None]) -> None:
         self._watchers.append(changed)
 
     def watch_ring(self, changed: Callable[[], None]) -> None:
@@ -505,11 +505,9 @@ class Membership:
                 else "because it left or was removed. Others hold its data. But if it was down "
                 "when it was removed, they lack the files that had no other copy."
             )
-            self.readiness.trouble = f"{self.name} is not in the ring any more, {why}"
             if is_first(self.name):
-                self.readiness.trouble += (
-                    " To let it join again, set node.data_dir to a new folder."
-                )
+                why += " To let it join again, set node.data_dir to a new folder."
+            self.readiness.trouble = f"{self.name} is not in the ring any more, {why}"
             log.info("{why}", why=self.readiness.trouble)
             self.gossip.update_description(role=Role.LEAVING)
             self.left.callback(None)

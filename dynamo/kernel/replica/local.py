@@ -25,8 +25,8 @@ from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
-from dynamo.kernel.wire import error_codec, peer_messages
-from dynamo.kernel.wire.error_codec import AGAIN
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.error_codec import AGAIN, encode_error
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
@@ -210,7 +210,7 @@ class LocalReplica:
 
     def _merged(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
         if isinstance(outcome, DynamoError):
-            return error_codec.encode_error(outcome)
+            return encode_error(outcome)
         self._reserver.settle((op.bucket_id, op.key), outcome)
         return peer_messages.MergeReply(outcome.context)
 
@@ -299,8 +299,8 @@ def _scanned(
 def _fault(failure: Failure) -> PeerReply:
     error = failure.value
     if isinstance(error, DynamoError):
-        return error_codec.encode_error(error)
-    return error_codec.encode_error(NotReady(f"{type(error).__name__}: {error}"))
+        return encode_error(error)
+    return encode_error(NotReady(f"{type(error).__name__}: {error}"))
 
 
 REPLIES_BYTES_MAX = 16 * 1024 * 1024

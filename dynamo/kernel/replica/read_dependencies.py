@@ -124,9 +124,8 @@ class ReadDependencies:
         new = self.new_owners.owners_with_missed_writes(bucket_id, key)
         if self.view.may_be_asked_early():
             partition = self.view.ring.partition(bucket_id, key)
-            new = _both(
-                new, self._not_pulled_from(partition, self.merkle_index.copies_of(bucket_id))
-            )
+            copies = self.merkle_index.copies_of(bucket_id)
+            new = _both(new, self._not_pulled_from(partition, copies))
         if self.node_state.has_all_data:
             return new
         # Without an actor this node does not know yet what it owned before, so anybody may know.
@@ -199,11 +198,8 @@ class ReadDependencies:
         if found is None:
             names: set[str] = set()
             for partition in range(ring.partitions):
-                names.update(
-                    self.state.owners_with_missed_writes(
-                        partition, copies, ring.owners(partition, copies)
-                    )
-                )
+                owners = ring.owners(partition, copies)
+                names.update(self.state.owners_with_missed_writes(partition, copies, owners))
             found = tuple(sorted(names))
             self._of_bucket = {case: found}
         return found

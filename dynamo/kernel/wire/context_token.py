@@ -13,13 +13,14 @@ import base64
 import binascii
 import hashlib
 import hmac
-from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from dynamo.errors import BadRequest
 from dynamo.kernel.model.record import Context
+from dynamo.kernel.ring.layout.layout import Layout
 
 FORMAT = 2
 """First byte of each signed token."""
@@ -43,12 +44,6 @@ def signing_key(secret: bytes) -> bytes:
     return hashlib.blake2b(secret, digest_size=32, person=b"context key").digest()
 
 
-def signing_keys(secrets: Sequence[str | None]) -> list[bytes | None]:
-    """Return the key of each secret. None stands for the random key that the layout contains, so
-    that both count while a cluster is given a secret."""
-    return [None if secret is None else signing_key(secret.encode()) for secret in secrets]
-
-
 class Seal(NamedTuple):
     """A way to sign tokens: their first byte, the key, and the bytes of the signature."""
 
@@ -64,23 +59,37 @@ class Seal(NamedTuple):
         return bytes((self.form,)) + said.digest()
 
 
+class LayoutHolder(Protocol):
+    """The source of the present layout. `ClusterView` is one."""
+
+    @property
+    def layout(self) -> Layout: ...
+
+
 class ContextTokens:
     """Makes and checks the context tokens of one cluster.
 
-    `keys()` returns the signing keys that all members share. The first one signs, and all of them
-    are accepted. So a secret can be changed one node at a time.
+    The first of `secrets` signs, and all are accepted. So a secret can be changed one node at a
+    time. None stands for the random key in the layout, which counts in a cluster without a secret.
     """
 
-    def __init__(self, keys: Callable[[], Sequence[bytes]]) -> None:
-        self._keys = keys
+    def __init__(self, secrets: Sequence[str | None], view: LayoutHolder) -> None:
+        self._own = [None if secret is None else signing_key(secret.encode()) for secret in secrets]
+        self._holder = view
+
+    def layout_keys(self) -> list[bytes]:
+        """Return the keys that count without a secret."""
+        return [self._holder.layout.shared_key]
 
     def own_seal(self) -> Seal:
         """Return the way in which this node signs tokens now."""
-        return Seal(FORMAT, self._keys()[0])
+        return Seal(FORMAT, self._own[0] or self.layout_keys()[0])
 
     def accepted_seals(self) -> list[Seal]:
         """Return the ways in which a valid token may be signed."""
-        return [Seal(FORMAT, key) for key in self._keys()]
+        return [
+            Seal(FORMAT, k) for key in self._own for k in ([key] if key else self.layout_keys())
+        ]
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:
         """Return a token for `context`.

@@ -300,7 +300,7 @@ def change_json(
         return None
     before = layout.members if layout.stage == "coming" else layout.second_members
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
-    waits, missing = changing.waits_for(), hosts_of(changing.missing_members())
+    waits, missing = changing.layouts.waits_for(), hosts_of(changing.layouts.missing_members())
     return RingChangeJson(
         layout=layout.version,
         stage=layout.stage,

@@ -129,7 +129,7 @@ class SimulatedSupervisor:
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:
         """Forget a process that has ended, is in no ring, and will not join with its disk."""
         is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
-        if not self.oracle.layout().knows(name) and (is_used_up or not is_wanted):
+        if not self.oracle.layout.knows(name) and (is_used_up or not is_wanted):
             self.oracle.goes(name)
 
     def _start_empty(self, name: str, weight: float) -> None:

@@ -99,7 +99,7 @@ class Rings:
         """Begin a change. Return "", or the reason why it has no effect."""
         if not self._world.changing:
             return "the ring does not change in this run"
-        change = _Change(fault, self._oracle.layout().version)
+        change = _Change(fault, self._oracle.layout.version)
         begin = self._come if fault.kind in COMING else self._take
         why_not = begin(number, change)
         if not why_not:
@@ -157,7 +157,7 @@ class Rings:
     def _take(self, number: int, change: _Change) -> str:
         fault = change.fault
         name = fault.targets[0]
-        world, layout = self._world, self._oracle.layout()
+        world, layout = self._world, self._oracle.layout
         members = world.present_of(name)
         free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
         staying = [

@@ -19,6 +19,7 @@ class Watched(Protocol):
     def lags(self, row: bytes) -> bool:
         """Return True if some owner has missed a part of this record."""
 
+    @property
     def layout(self) -> Layout:
         """Return the newest layout that was decided."""
 

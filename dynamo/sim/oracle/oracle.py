@@ -78,7 +78,7 @@ class Oracle:
         self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
         self.registry.owners, self.registry.away = self.rings.owners, self._nodes.is_away
         self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
-        self.live.tokens = ContextTokens(lambda: [self.layout().shared_key])
+        self.live.tokens = ContextTokens([None], self)
         self.reads_mend = True
         """True if `settle` tests read repair. If not, it reads some keys later, so that reads do
         not hide faults of anti-entropy."""
@@ -109,8 +109,9 @@ class Oracle:
         self.live.damaged[name] = self.world.hosts[name].starts
         self.registry.reread(name, self.world.hosts[name].drive.view())
 
+    @property
     def layout(self) -> Layout:
-        """Return the newest layout that any drive has adopted."""
+        """The newest layout that any drive has adopted."""
         return self.rings.latest
 
     def joins(self, name: str) -> None:

@@ -37,8 +37,7 @@ from dynamo.http.certificates import LOOK_S, RENEW_S, BadCertificate, FileCertif
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.peers.certificates import member_certificate, takes_plain
-from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls
+from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls, member_certificate, takes_plain
 from dynamo.kernel.wire.member_certificates import authority, certified_name
 from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing

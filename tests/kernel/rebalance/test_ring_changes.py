@@ -418,7 +418,7 @@ def test_a_node_that_is_cut_off_while_it_leaves_takes_no_file_with_it() -> None:
     cluster.apart("n4")
     cluster.pass_time(20)
     assert n1.view.layout.stage == "coming"
-    (why,) = n1.changing.waits_for()
+    (why,) = n1.changing.layouts.waits_for()
     assert why.startswith("n4 must hand over data before leaving. n4 is down. Start it again.")
     cluster.heal()
     n4.background.runner.resume("transfer")
@@ -436,7 +436,7 @@ def test_a_leave_that_waits_for_a_dead_member_can_be_cancelled_to_remove_that_on
     cluster.until(lambda: n1.liveness()["n2"] == n3.liveness()["n2"] == "dead", "n2 is dead")
     cluster.run(n3.changing.leave(force=True))
     cluster.pass_time(10)
-    (why,) = n1.changing.waits_for()
+    (why,) = n1.changing.layouts.waits_for()
     assert "Only n2 can take over" in why
     with pytest.raises(Refused) as refused:
         cluster.run(n1.changing.remove("n2", force=True))

@@ -4,6 +4,7 @@ refused."""
 from __future__ import annotations
 
 import base64
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -19,7 +20,7 @@ from dynamo.kernel.wire.context_token import (
 
 PLACE = b"12345678"
 KEY = signing_key(b"secret")
-TOKENS = ContextTokens(lambda: [KEY])
+TOKENS = ContextTokens(["secret"], Mock())
 encode_context, decode_context = TOKENS.encode, TOKENS.decode
 CONTEXTS = st.dictionaries(
     st.text(st.characters(codec="utf-8"), min_size=1, max_size=20),
@@ -86,13 +87,12 @@ def test_an_impossible_context_is_refused(context: dict[str, int]) -> None:
 
 def test_a_token_that_a_client_forged_is_refused() -> None:
     """A client may know the format, but not the key that the members share."""
-    forger = ContextTokens(lambda: [signing_key(b"")])
+    forger = ContextTokens([""], Mock())
     refused(forger.encode({"n1": 2**53 - 1}, PLACE, "k"))
 
 
 def test_a_secret_can_be_changed_one_node_at_a_time() -> None:
-    new = signing_key(b"new")
-    after = ContextTokens(lambda: [new, KEY])
+    after = ContextTokens(["new", "secret"], Mock())
     assert after.decode(encode_context({"n1": 3}, PLACE, "k"), PLACE, "k") == {"n1": 3}
     refused(after.encode({"n1": 3}, PLACE, "k"))
 

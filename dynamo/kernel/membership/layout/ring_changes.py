@@ -31,17 +31,11 @@ PATIENCE_S = 5.0
 
 @attrs.define(eq=False)
 class RingChanges:
-    """Changes of the ring that operators begin, and what holds them up."""
+    """Changes of the ring that operators begin."""
 
     layouts: LayoutService
     view: ClusterView
     buckets: BucketTable
-
-    def missing_members(self) -> list[str]:
-        return self.layouts.missing_members()
-
-    def waits_for(self) -> list[str]:
-        return self.layouts.waits_for()
 
     async def leave(self, *, force: bool = False) -> Layout:
         """Begin to remove this node from the ring, and return the layout that says so.

@@ -325,15 +325,10 @@ def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[
 
     `lacks` has the name of each member and what it lacks.
     """
-    names: dict[Lack, list[str]] = {"use": [], "data": []}
-    for name, lack in lacks:
-        if lack in names:
-            names[lack].append(name)
+    by_name = dict(lacks)
     found = []
-    if names["use"]:
-        behind = ", ".join(hosts_of(names["use"]))
+    if behind := ", ".join(hosts_of(name for name in by_name if by_name[name] == "use")):
         found.append(f"Not yet using layout {layout.version}: {behind}. {FOLLOWING}")
-    if names["data"]:
-        who = ", ".join(hosts_of(names["data"]))
+    if who := ", ".join(hosts_of(name for name in by_name if by_name[name] == "data")):
         found.append(f"Still copying data that they will own, or handing over hints: {who}.")
     return found
