@@ -32,13 +32,14 @@ class DemoResponse:
         return 200 <= self.status < 300
 
     def __str__(self) -> str:
-        text = self._detail() or " ".join(self.body[:300].decode("utf-8", "replace").split())
+        detail = str(self.field("detail"))  # The sentence in which a node explains an error.
+        text = detail or " ".join(self.body[:300].decode("utf-8", "replace").split())
         return f"{self.status} {text}" if self.status else f"no answer ({text})"
 
-    def _detail(self) -> str:
-        """Return the sentence in which a node explains an error, or "" if there is none."""
+    def field(self, name: str) -> Any:
+        """Return a field of the JSON in the body, or "" if there is none."""
         try:
-            return str(json.loads(self.body)["detail"])
+            return json.loads(self.body)[name]
         except (ValueError, KeyError, TypeError):
             return ""
 

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from dynamo.demo import node_files
-from dynamo.demo.client import DemoClient, DemoResponse
+from dynamo.demo.client import DemoClient
 from dynamo.demo.processes import Launcher, NodeProcess
 from dynamo.demo.samples import GALAXY, galaxy, path_of
 from dynamo.errors import NoSuchMember, Refused
@@ -193,7 +193,9 @@ class DemoCluster:
         while node.is_alive and node.pid == pid:
             if not node.frozen:
                 reply = await self._client.ask("GET", f"{node.url}/readyz")
-                code, node.waits_for = _objection(reply)
+                code, node.waits_for = reply.field("problem"), ""
+                if reply.status not in (0, 200):
+                    node.waits_for = (code and reply.field("detail")) or str(reply)
                 # A node that joins serves clients already, while it copies its part of the data.
                 if not node.serves and (reply.ok or code == "joining"):
                     node.serves, node.since = True, self._reactor.seconds()
@@ -201,17 +203,3 @@ class DemoCluster:
                     self._tell(node, "ready")
                     return
             await deferLater(self._reactor, POLL_SECONDS)
-
-
-def _objection(reply: DemoResponse) -> tuple[str, str]:
-    """Return the code and the sentence in an answer of `/readyz`, which say what a node waits for.
-
-    Both are empty if the node is ready or does not answer yet.
-    """
-    if reply.status in (0, 200):
-        return "", ""
-    try:
-        told = json.loads(reply.body)
-        return str(told["problem"]), str(told["detail"])
-    except (ValueError, KeyError, TypeError):
-        return "", str(reply)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -10,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
 from dynamo.demo.client import DemoClient
-from dynamo.demo.processes import NodeProcess
+from dynamo.demo.cluster import DemoCluster
 
 ASK_SECONDS = 1.0
 PAST = 20
@@ -23,42 +22,39 @@ REPAIRS = frozenset(("hints_delivered", "copies_repaired", "replaced"))
 class News:
     """Asks a node each second what has happened, and calls `tell(text)` once for each event.
 
-    `nodes()` returns the nodes that serve clients. `returned` has the names of those that were away
-    in this run.
+    `returned` has the names of the nodes that were away in this run.
     """
 
     def __init__(
         self,
         reactor: Any,
         client: DemoClient,
-        nodes: Callable[[], list[NodeProcess]],
+        cluster: DemoCluster,
         returned: Collection[str],
         tell: Callable[[str], object],
     ) -> None:
-        self._client, self._nodes, self._returned, self._tell = client, nodes, returned, tell
+        self._client, self._cluster, self._returned, self._tell = client, cluster, returned, tell
         self._told: set[tuple[str, ...]] = set()
         self._loop = LoopingCall(lambda: Deferred.fromCoroutine(self.ask()))
         self._loop.clock = reactor
 
     def start(self) -> None:
-        """Begin to ask."""
         self._loop.start(ASK_SECONDS)
 
     def stop(self) -> None:
-        """Ask no more."""
         if self._loop.running:
             self._loop.stop()
 
     async def ask(self) -> None:
         """Ask a node, and tell what is new."""
-        nodes = self._nodes()
+        nodes = self._cluster.running()
         if not nodes:
             return
         url = f"{nodes[0].url}/v1/events?past={PAST}"
         reply = await self._client.ask("GET", url, seconds=ASK_SECONDS)
         if not reply.ok or not self._loop.running:
             return
-        for event in reversed(json.loads(reply.body)["events"]):
+        for event in reversed(reply.field("events")):
             if self._is_new(event["kind"], event["node"], event["text"]):
                 self._tell(event["text"])
 

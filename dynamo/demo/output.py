@@ -15,7 +15,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-GOOD, BAD, DIM, BOLD = "green", "red", "dim", "bold"
+GOOD, BAD, DIM = "green", "red", "dim"
 
 
 class Screen:
@@ -40,11 +40,6 @@ class Screen:
     def width(self) -> int:
         """The number of characters in a line of the terminal."""
         return self._console.width
-
-    @property
-    def elapsed(self) -> float:
-        """Seconds since the start."""
-        return self._seconds() - self._start
 
     def step(self, text: str) -> None:
         """Print that a step has succeeded."""
@@ -88,7 +83,7 @@ class Screen:
                 live.stop()
 
     def _timed(self, text: str, style: str) -> None:
-        elapsed = f"[{self.elapsed:5.1f} s]"
+        elapsed = f"[{self._seconds() - self._start:5.1f} s]"
         # A terminal would break a long line within a word.
         self._write(Text.assemble((elapsed, DIM), " ", (text, style)), soft_wrap=not self.is_live)
 

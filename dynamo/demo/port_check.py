@@ -26,19 +26,13 @@ async def first_obstacle(reactor: Any, nodes: Iterable[NodeProcess]) -> str | No
         ):
             if address is None:
                 continue
+            open_port = reactor.listenUDP if udp else reactor.listenTCP
+            idle = DatagramProtocol() if udp else Factory()
             try:
-                await _try(reactor, address, udp)
+                await open_port(address.port, idle, interface=address.host).stopListening()
             except CannotListenError as error:
                 return _sentence(node, key, address, udp, error)
     return None
-
-
-async def _try(reactor: Any, address: Address, udp: bool) -> None:
-    if udp:
-        port = reactor.listenUDP(address.port, DatagramProtocol(), interface=address.host)
-    else:
-        port = reactor.listenTCP(address.port, Factory(), interface=address.host)
-    await port.stopListening()
 
 
 def _sentence(node: NodeProcess, key: str, address: Address, udp: bool, error: Any) -> str:

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 
 from dynamo.config import ConfigError
@@ -40,21 +39,15 @@ def run(
     react(_main, (confs, port, start, fork_launcher(command)))
 
 
-def _main(
+async def _main(
     reactor: Any, confs: Sequence[str], port: int, start: float, launcher: socket.socket
-) -> Deferred[None]:
-    """Run the demo. The Deferred fails with `SystemExit`, which carries the exit status."""
+) -> None:
+    """Run the demo. It ends with `SystemExit`, which carries the exit status."""
     use_monotonic_time(reactor)
     allow_more_stops(reactor, lambda: None)
     # If the terminal is closed, the nodes must be stopped too, unless nohup asks for the opposite.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop))
-    return Deferred.fromCoroutine(_run(reactor, confs, port, start, launcher))
-
-
-async def _run(
-    reactor: Any, confs: Sequence[str], port: int, start: float, launcher: socket.socket
-) -> None:
     screen = Screen(sys.stdout, reactor.seconds, start)
     try:
         nodes = [NodeProcess(conf, load_node(conf)) for conf in configurations(confs)]

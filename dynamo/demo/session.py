@@ -5,7 +5,6 @@ Without a terminal, the same events are printed as lines, and nothing changes in
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
@@ -74,9 +73,8 @@ class DemoSession:
         """Names of the nodes that were away and are back."""
         self._warned_of = ""
         """The key for a fault after which files could not be stored, if it was pressed once."""
-        self._news = News(reactor, client, cluster.running, self._returned, screen.step)
+        self._news = News(reactor, client, cluster, self._returned, screen.step)
         cluster.watch(self._changed)
-        traffic.on_failure = self.file_failed
 
     def open(self) -> None:
         """Take over the terminal, if there is one."""
@@ -139,7 +137,7 @@ class DemoSession:
         finally:
             self._asking = False
         if reply.ok:
-            problems = json.loads(reply.body)["problems"]
+            problems = reply.field("problems")
             self._remarks = {p["about"]: p["means"] for p in problems if p["code"] == "node_away"}
             self._trouble = next((p["means"] for p in problems if p["severity"] == "bad"), "")
 

@@ -10,7 +10,6 @@ stop the nodes at any time.
 
 from __future__ import annotations
 
-import json
 import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,7 +21,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
 
 from dynamo.demo.client import DemoClient, DemoResponse
-from dynamo.demo.cluster import DemoCluster
+from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.demo_api import DemoApi
 from dynamo.demo.front_door import FrontDoor
 from dynamo.demo.output import Screen
@@ -36,7 +35,6 @@ from dynamo.http.browser_guard import guard_clients
 from dynamo.http.site import Site, site
 
 START_SECONDS = 60.0
-POLL_SECONDS = 0.05
 NEWS_SECONDS = 5.0
 """Seconds from one line about what the demo is waiting for to the next."""
 
@@ -66,7 +64,7 @@ class Demo:
         self._client = DemoClient(reactor)
         self._cluster = DemoCluster(reactor, nodes, self._client)
         connect_launcher(reactor, launcher, self._cluster.launcher)
-        self._traffic = Traffic(reactor, self._client, Random(), self._cluster.running)
+        self._traffic = Traffic(reactor, self._client, Random(), self._cluster)
         self.session = DemoSession(reactor, screen, self._cluster, self._traffic, self._client)
         self._door = FrontDoor(reactor, self._pages(), self._cluster.choose)
         self._cluster.watch(self._changed)
@@ -97,7 +95,7 @@ class Demo:
             await self._fail(error)
             return 1
         self._announce(url)
-        self._traffic.start()
+        self._traffic.start(self.session.file_failed)
         await self._client.ask("PUT", self._cluster.nodes[0].url + path_of(GALAXY), galaxy())
         await Deferred()  # Until the reactor stops.
         return 0
@@ -165,7 +163,7 @@ class Demo:
         wanted = {node.name for node in self._cluster.nodes}
         for node in self._cluster.nodes:
             reply = await self._client.ask("GET", f"{node.url}/v1/cluster")
-            alive = _alive(reply.body)
+            alive = {m["name"] for m in reply.field("members") if m["liveness"] == "alive"}
             if not wanted <= alive:
                 return f"{node.name} does not see {', '.join(sorted(wanted - alive))} yet."
         return ""
@@ -174,8 +172,7 @@ class Demo:
         nodes = self._cluster.nodes
         first, second = nodes[0], nodes[1 % len(nodes)]
         # If a client gives up on a write and repeats it, both may arrive. The later one shall win.
-        bucket = f"/v1/buckets/{BUCKET}"
-        await self._ask(first, "PUT", bucket, b'{"conflicts": "latest"}')
+        await self._ask(first, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
         await self._ask(first, "PUT", path_of(KEY), CONTENT)
         if await self._ask(second, "GET", path_of(KEY)) != CONTENT:
             raise DemoFailed(f"{second.name} returned other bytes than were stored.", second)
@@ -221,12 +218,3 @@ class Demo:
             for line in error.node.last_lines(15):
                 self._screen.plain(f"  {line}")
         await self._stop("stopping the nodes")
-
-
-def _alive(body: bytes) -> set[str]:
-    """Return the names of the live members in an answer of `/v1/cluster`."""
-    try:
-        members = json.loads(body)["members"]
-        return {str(member["name"]) for member in members if member["liveness"] == "alive"}
-    except (ValueError, KeyError, TypeError):
-        return set()

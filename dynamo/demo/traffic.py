@@ -16,7 +16,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall, deferLater
 
 from dynamo.demo import samples
-from dynamo.demo.client import DemoClient, DemoResponse
+from dynamo.demo.client import DemoClient
+from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.processes import NodeProcess
 
 FILES_PER_SECOND = 25
@@ -34,21 +35,10 @@ FINISH_SECONDS = 1.0
 
 
 class Traffic:
-    """The traffic of the demo.
+    """The traffic of the demo."""
 
-    `nodes()` returns the nodes that serve clients.
-    """
-
-    def __init__(
-        self,
-        reactor: Any,
-        client: DemoClient,
-        rng: Random,
-        nodes: Callable[[], list[NodeProcess]],
-    ) -> None:
-        self._reactor, self._client, self._rng, self._nodes = reactor, client, rng, nodes
-        self.on_failure: Callable[[str], None] = lambda why: None
-        """Called with a sentence for each file that could not be written or read."""
+    def __init__(self, reactor: Any, client: DemoClient, rng: Random, cluster: DemoCluster) -> None:
+        self._reactor, self._client, self._rng, self._cluster = reactor, client, rng, cluster
         self.done = self.failed = 0
         self._latest: deque[float] = deque()
         """Times at which the files of the last seconds were done."""
@@ -57,8 +47,9 @@ class Traffic:
         self._loop = LoopingCall(self._begin_next)
         self._loop.clock = reactor
 
-    def start(self) -> None:
-        """Begin to write and read."""
+    def start(self, on_failure: Callable[[str], None]) -> None:
+        """Begin to write and read. `on_failure` gets a sentence for each file that fails."""
+        self._on_failure = on_failure
         self._loop.start(1 / FILES_PER_SECOND)
 
     def stop(self) -> None:
@@ -98,7 +89,7 @@ class Traffic:
             return  # The demo is stopping its nodes.
         if why:
             self.failed += 1
-            self.on_failure(why)
+            self._on_failure(why)
         else:
             self.done += 1
             self._latest.append(self._reactor.seconds())
@@ -113,24 +104,15 @@ class Traffic:
         reasons: list[str] = []
         tried: list[NodeProcess] = []
         for _ in range(2):
-            left = [node for node in self._nodes() if node not in tried]
+            left = [node for node in self._cluster.running() if node not in tried]
             if not left:
                 reasons.append("no other node runs" if tried else "no node runs")
                 break
             node = self._rng.choice(left)
             tried.append(node)
             reply = await self._client.ask(method, node.url + path, body, PATIENCE_SECONDS)
-            why = _objection(reply, expected)
-            if not why:
+            if reply.ok and expected in (None, reply.body):
                 return ""
+            why = "it returned other bytes than were written last" if reply.ok else reply
             reasons.append(f"{node.name}: {why}")
         return f"{what} failed. {'; '.join(reason.rstrip('.') for reason in reasons)}."
-
-
-def _objection(reply: DemoResponse, expected: bytes | None) -> str:
-    """Return what is wrong with an answer, or "" if it is a success."""
-    if not reply.ok:
-        return str(reply)
-    if expected is not None and reply.body != expected:
-        return "it returned other bytes than were written last"
-    return ""

@@ -5,6 +5,7 @@ The parent sends each child one seed at a time. So it knows the seed if a child 
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import signal
 import time
@@ -147,6 +148,7 @@ def _live(pipe: Connection, work: Work, begin: Callable[[], object]) -> None:
     # The parent stops its children itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     begin()
+    gc.freeze()  # Each run collects garbage twice, and need not look at the modules for that.
     while True:
         try:
             seed = pipe.recv()
