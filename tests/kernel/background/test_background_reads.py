@@ -221,7 +221,7 @@ def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
         def get(table: str, key: bytes) -> bytes | None:
             if table == missing:
                 engine.wait()
-            return shown.tables[table].values.get(key)
+            return shown.get(table, key)
 
         return SimpleNamespace(get=get, scan=lambda *span: ())
 

@@ -6,11 +6,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
 from dynamo.errors import (
@@ -24,7 +25,6 @@ from dynamo.errors import (
     StorageFull,
     TooLarge,
 )
-from dynamo.features.versioning.listing import list_file_versions
 from dynamo.kernel.coordinator.buckets.bucket_closing import OLD_MS
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
@@ -462,46 +462,33 @@ def test_no_file_is_acknowledged_in_a_bucket_that_other_nodes_know_as_deleted(ag
         cluster.run(store("new", "k", Upload(body=Body(b"x")), options=RequestOptions()))
 
 
-def empty(cluster: TestCluster, at: str, seconds: float = 0.0) -> Callable[[], Awaitable[None]]:
-    """Return a function that raises an error if a bucket has files. Its second call takes long."""
-    calls = list[int]()
+def delete_with(
+    cluster: TestCluster, at: str, between: Callable[[], Awaitable[None]]
+) -> Deferred[object]:
+    """Delete the bucket if it is empty, and await `between` after the second look for files."""
+    closing = cluster.nodes[at].coordinator.closing
+    look, looks = closing._require_empty, count(1)
 
-    async def require_empty() -> None:
-        page = await list_file_versions(
-            cluster.nodes[at].coordinator,
-            "b",
-            prefix="",
-            delimiter="",
-            start_after=("", ""),
-            limit=1,
-            options=STRICT,
-        )
-        if page.versions:
-            raise FileExists("b", page.versions[0].key)
-        calls.append(1)
-        if len(calls) == 2 and seconds:
-            await deferLater(cluster.clock, seconds)  # type: ignore[arg-type]
+    async def require_empty(name: str, refusal: Exception) -> None:
+        await look(name, refusal)
+        if next(looks) == 2:
+            await between()
 
-    return require_empty
+    closing._require_empty = require_empty
+    done = cluster.begin(closing.delete_if_empty("b", FileExists("b", "k")))
+    return done.addErrback(lambda failure: failure.value)
 
 
 def begin_to_delete(cluster: TestCluster, at: str, seconds: float) -> Deferred[object]:
-    coordinator = cluster.nodes[at].coordinator
-    done = cluster.begin(coordinator.closing.delete_if_empty("b", empty(cluster, at, seconds)))
-    return done.addErrback(lambda failure: failure.value)
+    """Delete the bucket if it is empty, with a second look that takes so many seconds."""
+    return delete_with(cluster, at, lambda: deferLater(cluster.clock, seconds))
 
 
 def test_a_bucket_is_not_in_doubt_if_a_file_has_prevented_its_deletion() -> None:
     """No member was told that the bucket is deleted. The file came between the two looks."""
     cluster = TestCluster(3)
-    looks = iter([None, FileExists("b", "k")])
-
-    async def require_empty() -> None:
-        if (found := next(looks)) is not None:
-            raise found
-
-    with pytest.raises(FileExists):
-        cluster.run(cluster.nodes["n1"].coordinator.closing.delete_if_empty("b", require_empty))
+    done = delete_with(cluster, "n1", lambda: fail(FileExists("b", "k")))
+    assert isinstance(cluster.wait(done), FileExists)
     assert [node.buckets.doubtful for node in cluster.nodes.values()] == [set()] * 3
     cluster.put("n2", "k")
 

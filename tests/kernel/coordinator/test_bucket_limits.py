@@ -85,11 +85,8 @@ def test_a_bucket_can_be_deleted_when_there_is_no_room_for_settings() -> None:
     cluster = TestCluster(3)
     create(cluster, "one")
     limit(cluster, settings_bytes=0)
-
-    async def require_empty() -> None: ...
-
     coordinator = cluster.nodes["n1"].coordinator
-    cluster.run(coordinator.closing.delete_if_empty("one", require_empty))
+    cluster.run(coordinator.delete_empty_bucket("one", AssertionError("It has files.")))
     assert not cluster.nodes["n2"].buckets.get("one").is_there
 
 

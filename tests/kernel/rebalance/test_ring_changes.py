@@ -279,21 +279,15 @@ def test_each_member_reports_the_layout_it_uses_and_the_one_it_has_data_for() ->
     cluster.start("n3", "n1").syncs = False
     cluster.until(lambda: n1.view.layout.stage == "coming", "n3 is joining")
     cluster.pass_time(3)
-    seen, version = changes(n1), n1.view.layout.version
-    assert [seen.acked_layout(name) for name in ("n1", "n2", "n3", "n9")] == [version] * 3 + [0]
-    assert [
-        n1.view.layouts.progress.synced_layout(name) == version for name in ("n1", "n2", "n3", "n9")
-    ] == [
-        True,
-        True,
-        False,
-        False,
-    ]
-    changes(cluster.nodes["n3"]).report_synced(version - 1)
+    seen, version = n1.view.layouts.progress, n1.view.layout.version
+    names = "n1", "n2", "n3", "n9"
+    assert [seen.acked_layout(name) for name in names] == [version] * 3 + [0]
+    assert [seen.synced_layout(name) == version for name in names] == [True, True, False, False]
+    cluster.nodes["n3"].view.layouts.report_synced(version - 1)
     assert cluster.nodes["n3"].view.layouts.synced == 0
     cluster.pass_time(3)
     assert n1.view.layout.version == version, "n3 has the data for an earlier layout only"
-    changes(cluster.nodes["n3"]).report_synced(version)
+    cluster.nodes["n3"].view.layouts.report_synced(version)
     settle(cluster, "n1", "n2", "n3")
 
 
