@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from random import Random
 
 import attrs
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -73,24 +74,22 @@ class ActorAllocator:
         if actor and (not known or _number(actor) > _number(known)):
             self._node_state.actors[name] = actor
             self._unwritten = True
-            self._write()
+            if not self._writing:
+                Deferred.fromCoroutine(self._write())
 
-    def _write(self) -> None:
-        if self._unwritten and not self._writing:
-            self._unwritten, self._writing = False, True
-            written = self._node_state.save_actors()
-            written.addErrback(
-                lambda f: log.error(
+    async def _write(self) -> None:
+        self._writing = True
+        while self._unwritten:
+            self._unwritten = False
+            try:
+                await self._node_state.save_actors()
+            except Exception as error:
+                log.error(
                     "The actors of the other members could not be stored. This node tries again "
                     "when one of them changes: {f}",
-                    f=f.value,
+                    f=error,
                 )
-            )
-            written.addBoth(self._written)
-
-    def _written(self, _: object) -> None:
         self._writing = False
-        self._write()
 
 
 def _unused(name: str, hellos: Iterable[NodeInfo]) -> str:

@@ -148,7 +148,7 @@ class PeerTable:
         if not member.is_running:
             self.unmet.discard(member.name)
             if peer.health.is_greeted:
-                peer.stopped_without_hints = _stops(peer) and member.name not in self._holders
+                peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
             self.apply(peer, Sign.WENT)
             return peer
         if appeared or peer.health is PeerHealth.AWAY:
@@ -191,7 +191,7 @@ class PeerTable:
         if PeerHealth.UNREACHABLE in (before, peer.health):
             self.revise(peer)
         # A member that stops still answers what it has received.
-        if before.is_asked and not peer.health.is_asked and not _stops(peer):
+        if before.is_asked and not peer.health.is_asked and not _has_stopped(peer):
             self._clock.callLater(0, peer.replica.give_up)
 
     def note_hints(self, peer: PeerState) -> None:
@@ -379,7 +379,7 @@ class PeerTable:
         )
 
 
-def _stops(peer: PeerState) -> bool:
+def _has_stopped(peer: PeerState) -> bool:
     return peer.member.liveness is Liveness.LEFT
 
 

@@ -90,7 +90,7 @@ class Introductions:
                 local.add_count("bad_member")
             elif local.stopped:
                 continue
-            elif local.trusts_hearsay or self.counts(update, cause, member=is_member):
+            elif local.trusts_hearsay or self.accepts(update, cause, member=is_member):
                 self.learn(update, cause)
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
@@ -105,7 +105,7 @@ class Introductions:
         held = self._held(origin.name)
         return held is not None and held.identity == origin.identity
 
-    def counts(
+    def accepts(
         self, update: Update, cause: str, *, member: bool, asked: bool = False, stream: bool = False
     ) -> bool:
         """Return True if a record counts now. If only its subject can confirm it, ask the subject.

@@ -16,7 +16,7 @@ an earlier release never see them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import attrs
 
@@ -242,39 +242,28 @@ class Joiner:
 
     def _take_over(self, remote: State, asked: str | None) -> None:
         cause = f"told by {remote.origin.name}"
-        counts = self._judge(remote, asked, cause)
+        is_trusted = self._local.trusts_hearsay
+        # If this node chose to ask this peer, it believes what the peer says of itself.
+        is_chosen = not is_trusted and asked is not None and self._is_known(asked)
+        is_member = is_chosen or self._introductions.knows(remote.origin)
+
+        def counts(member: MemberRecord) -> bool:
+            is_own = member.name == remote.origin.name
+            if is_own and (is_chosen or member.address == asked):
+                return True  # The peer has just answered at this address.
+            update, is_answer = Update(member, remote.origin.name), is_member and asked is not None
+            return (is_own or is_member) and self._introductions.accepts(
+                update, cause, member=is_member, asked=is_answer, stream=is_own or is_answer
+            )
+
         for member in remote.members:
             if self._local.stopped:
                 return
             if validation_error(member):
                 self._local.add_count("bad_member")
-            elif counts(member):
+            elif is_trusted or counts(member):
                 self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
                 self._table.remembered.pop(member.name, None)
-
-    def _judge(
-        self, remote: State, asked: str | None, cause: str
-    ) -> Callable[[MemberRecord], bool]:
-        """Return a function that tells which records of a peer's state count now."""
-        if self._local.trusts_hearsay:
-            return lambda member: True
-        sender, introductions = remote.origin.name, self._introductions
-        # `ours`: this node chose to ask this peer, so it believes what the peer says of itself.
-        ours = asked is not None and self._is_known(asked)
-        known = ours or introductions.knows(remote.origin)
-
-        def counts(member: MemberRecord) -> bool:
-            own = member.name == sender
-            if own and (ours or member.address == asked):
-                return True  # The peer has just answered at this address.
-            if not (own or known):
-                return False
-            update, asked_for = Update(member, sender), ours or (known and asked is not None)
-            return introductions.counts(
-                update, cause, member=known, asked=asked_for, stream=own or asked_for
-            )
-
-        return counts
 
     def _is_known(self, address: str) -> bool:
         """Return True if this node knows the address from its seeds, its disk or its members."""

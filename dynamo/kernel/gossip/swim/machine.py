@@ -300,9 +300,7 @@ class SwimMachine:
 
     def _leave_call(self) -> list[Effect]:
         local = self._local
-        assert local.me.liveness in (Liveness.ALIVE, Liveness.LEFT), (
-            "a node never believes itself suspect or dead"
-        )
+        assert local.me.liveness in (Liveness.ALIVE, Liveness.LEFT), "a node never accuses itself"
         effects, local.effects = local.effects, []
         return effects
 
@@ -341,14 +339,14 @@ class SwimMachine:
                 pass
             case _:
                 assert_never(message)
-        self._recognise(sender, origin, entry, answered=isinstance(message, Ping))
+        self._compare_claim(sender, origin, entry, answered=isinstance(message, Ping))
 
     def _sent_to(self, address: str) -> int:
         """Return how many bytes this call has sent to an address so far."""
         sent = (e for e in self._local.effects if isinstance(e, SendDatagram))
         return sum(size(each.message) for each in sent if each.address == address)
 
-    def _recognise(
+    def _compare_claim(
         self, sender: str, origin: MemberId, entry: Entry | None, answered: bool
     ) -> None:
         """Compare the sender's claim to its name with the record held here, and settle a

@@ -72,7 +72,7 @@ class Refutation:
         record."""
         local = self._local
         if heard.is_running and heard.address != local.me.address:
-            self._look_for_twin(heard)
+            self._look_for_duplicate(heard)
         if heard.incarnation < local.me.incarnation or not heard.incarnation:
             return
         if heard.incarnation == local.me.incarnation and heard.liveness <= local.me.liveness:
@@ -96,7 +96,7 @@ class Refutation:
         else:
             local.effects.append(ExchangeState(address, local.me.name))
 
-    def _look_for_twin(self, heard: MemberRecord) -> None:
+    def _look_for_duplicate(self, heard: MemberRecord) -> None:
         """Report that others know this node under another address.
 
         Either this node has moved, or another process runs on a copy of its data directory.
@@ -105,7 +105,7 @@ class Refutation:
         if local.now - self._looked >= local.settings.seed_interval:
             self._looked = local.now
             local.effects.append(OperatorNotice("elsewhere", heard.name, heard.address))
-            self._tell_of_me(heard.address)  # So a twin looks for this node, too.
+            self._tell_of_me(heard.address)  # So a duplicate looks for this node, too.
 
     def _yield_to(self, heard: MemberRecord) -> None:
         """React to a higher claim to this node's name: take the name over, stop, or wait."""

@@ -14,7 +14,7 @@ whose name comes first. If it does not do so in time, the second one does.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Protocol
@@ -391,7 +391,7 @@ class LayoutService:
             decided = None if late else await self._proposer.decide(base, value, again)
             if decided is not None:
                 await self.adopt(decided)
-                self._tell(base, decided)
+                self._announce(base, decided)
             if decided == value:
                 return value
             if self._clock.seconds() >= until or self._stopped:
@@ -439,14 +439,10 @@ class LayoutService:
         self._host.invite_processes()
         self.progress.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
-            self._busy = True
-            adopted = Deferred.fromCoroutine(self.adopt(self._own_decision))
-            adopted.addErrback(self._not_decided).addBoth(self._adopted)
+            Deferred.fromCoroutine(self._try_change(self.adopt(self._own_decision)))
         make = None if self._busy or not self._host.may_take_part() else self._wanted()
         if make is not None:
-            self._busy = True
-            proposed = Deferred.fromCoroutine(self.propose(make, TRY_S))
-            proposed.addErrback(self._not_decided)
+            proposed = Deferred.fromCoroutine(self._try_change(self.propose(make, TRY_S)))
             proposed.addBoth(self._proposed)
 
     @property
@@ -556,7 +552,7 @@ class LayoutService:
             return False
         return now >= self._ready_since[1] + YIELD_S * there.index(self.me.name)
 
-    def _tell(self, base: Layout, layout: Layout) -> None:
+    def _announce(self, base: Layout, layout: Layout) -> None:
         """Send the new layout to the live members of both layouts. Those that miss it hear of it
         by gossip."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
@@ -564,16 +560,16 @@ class LayoutService:
                 told = self._host.replica(name).call(LayoutLearn(layout))
                 told.addErrback(lambda f: f.trap(DynamoError) and None)
 
-    def _not_decided(self, failure: Any) -> None:
-        failure.trap(DynamoError)
-        why = failure.getErrorMessage()
-        log.info("This node could not change the ring yet, and tries again: {why}", why=why)
-
-    def _adopted(self, _: object) -> None:
-        self._busy = False
+    async def _try_change(self, change: Awaitable[object]) -> None:
+        self._busy = True
+        try:
+            await change
+        except DynamoError as error:
+            log.info("This node could not change the ring yet, and tries again: {why}", why=error)
+        finally:
+            self._busy = False
 
     def _proposed(self, result: Any) -> Any:
-        self._busy = False
         if self._storing_since is None:  # With a full disk, the next try would fail at once too.
             self.check_soon()
         return result
