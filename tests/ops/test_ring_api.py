@@ -80,6 +80,7 @@ class Changer:
         self.calls: list[tuple[Any, ...]] = []
         self.fails: Exception | None = None
         self.behind = ""
+        self.layouts = self
 
     def acked_layout(self, name: str) -> int:
         return 0 if name in self.behind else 99
