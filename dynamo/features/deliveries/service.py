@@ -26,6 +26,7 @@ from dynamo.features.deliveries.rules.deliveries import (
     is_troubled,
     sending_order,
 )
+from dynamo.features.deliveries.rules.problems import by_matter
 from dynamo.features.deliveries.worker import (
     DeliveryWorker,
     TargetScheduler,
@@ -148,11 +149,11 @@ class DeliveryService:
             found.append(told.get((member, *order.key)) or _describe_unheard(order, member))
         return found
 
-    def problems(self) -> Iterator[Problem]:
-        """Yield the problems of all targets of the cluster, for the self-check."""
+    def problems(self) -> list[Problem]:
+        """Return the problems of all targets of the cluster, for the self-check."""
         troubled, now = self.troubled(), self._wall_ms() / 1000
-        for _, kind in sorted(self.kinds.items()):
-            yield from kind.find_problems(troubled, now)
+        kinds = (kind for _, kind in sorted(self.kinds.items()))
+        return by_matter(each for kind in kinds for each in kind.find_problems(troubled, now))
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the deliveries of the cluster that somebody may have to look after.

@@ -24,6 +24,8 @@ BEHIND_S = 300.0
 REFUSED_FEW = 3
 """If a target has refused more files than these, and taken none since, it fails as a whole."""
 
+MATTERS = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
+"""The ends of the problems' codes, the most pressing first. All others come after these."""
 
 Statuses = Sequence[DeliveryStatus]
 Words = tuple[str, str, str]
@@ -75,6 +77,12 @@ def once_per_target(
         says, means, remedy = describe(found, words)
         says = f"The {words.noun} {target} {says}."
         yield Problem(f"{words.noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+
+
+def by_matter(problems: Iterable[Problem]) -> list[Problem]:
+    """Return problems in the order of `MATTERS`, whatever the kinds of their targets are."""
+    ranks = {matter: rank for rank, matter in enumerate(MATTERS)}
+    return sorted(problems, key=lambda each: ranks.get(each.code.partition("_")[2], len(ranks)))
 
 
 def is_recent(time_ms: int, now: float) -> bool:
