@@ -27,10 +27,11 @@ run: $(STAMP) ## start three nodes on this machine, to use and to break them
 # Sets of texts have the same order in each run, so all tests try the same examples.
 offline live quick: export PYTHONHASHSEED := 0
 
-# The types are checked beside the live tests, which leave much of the processor idle.
+# The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
+# because some live tests measure time.
 test: $(STAMP) ## linters, types, and all tests but the longest
-	@$(MAKE) --no-print-directory lint offline
-	@$(MAKE) --no-print-directory --jobs=2 types live
+	@$(MAKE) --no-print-directory lint
+	@$(MAKE) --no-print-directory --jobs=3 types offline live
 
 check: lint types ## linters and types
 
@@ -39,19 +40,17 @@ lint: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports --no-cache
 
-# Several workers would need half as much processor time again. Live tests that measure time come
-# first.
+# Several workers would need half as much processor time again.
 types: $(STAMP)
 	nice $(BIN)/mypy
 
 unit: offline live
 
 offline: $(STAMP)
-	$(BIN)/python -m pytest -n auto --dist worksteal -m "not long" --durations=30 \
+	nice $(BIN)/python -m pytest -n auto --dist worksteal -m "not long" --durations=30 \
 		$(LIVE:%=--ignore=%) --ignore=tests/clients
 
-# Tests with real processes mostly wait for them, so twice as many run at once. They come last,
-# because some of them measure time.
+# Tests with real processes mostly wait for them, so twice as many run at once.
 live: $(STAMP)
 	$(BIN)/python -m pytest -n $$((2 * $$(getconf _NPROCESSORS_ONLN))) --dist loadfile \
 		--no-loadscope-reorder -m "not long" --durations=30 $(LIVE)

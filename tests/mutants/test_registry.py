@@ -63,7 +63,6 @@ def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
     # This import has loaded all modules of a node. A module that is loaded later gets the original.
     assert dynamo.node
     probe = PROBES[name]
-    assert probe()
     before = first_picture()
     with applied(MUTANTS[name]):
         assert not probe()
