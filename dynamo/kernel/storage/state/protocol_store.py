@@ -85,7 +85,7 @@ class ProtocolStore:
         return self.committer.submit(frees_space(lambda txn: write_fact(txn, MEMBERS_ROW, data)))
 
     def _met_here(self) -> tuple[int, ...]:
-        """Return the version of commit 653158f5 if that has used the store before this release."""
+        """Return the version of release 0.1.0 if that has used the store before this one."""
         is_older = self._read(RELEASE) in (b"", b"0.1.0")
         # The first release has never written this row.
         return (RESERVED_DOTS,) if is_older and self._read(FILE) else ()
