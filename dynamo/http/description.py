@@ -77,7 +77,7 @@ class RouteDescription:
     body: Body | None = None
 
     errors: Sequence[type[DynamoError] | DynamoError] = ()
-    """Those that not every route has. A bucket in the path implies `NoSuchBucket`. For a class
+    """The errors that not every route has. A bucket in the path implies `NoSuchBucket`. For a class
     without a fixed code, give an example of the error."""
 
     error_headers: Mapping[int, Named] = MappingProxyType({})

@@ -71,7 +71,7 @@ class ProblemDocument(msgspec.Struct):
     title: str
     status: int
     detail: str
-    """What happened and what to do, for people."""
+    """Sentences for people that say what happened and what to do."""
 
     code: str
     """A stable word for programs, such as `no_such_bucket`."""
@@ -85,7 +85,7 @@ class FailureJson(msgspec.Struct):
     """A stable word for programs, such as `no_such_bucket`."""
 
     detail: str
-    """What happened and what to do, for people."""
+    """Sentences for people that say what happened and what to do."""
 
 
 def json_answer(

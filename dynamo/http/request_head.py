@@ -51,7 +51,7 @@ REASONS = (
     ("expected (cr|lf)", "Each header line must end with CR LF, and have no other CR or LF."),
     ("header|start line", "Each header must be one line, Name: value, without control characters."),
 )
-"""What the client is told, by the first pattern that is found in llhttp's complaint."""
+"""The message for the client, by the first pattern that is found in llhttp's complaint."""
 
 
 class RequestHead(msgspec.Struct, kw_only=True):

@@ -26,7 +26,7 @@ _OTHERS = {
     "TRUSTED": "has a certificate with OpenSSL's additions, which `openssl x509 -in FILE` removes",
     "CERTIFICATE": "has a certificate",
 }
-"""What a file has, by a word in the label of its first block."""
+"""The content of a file, by a word in the label of its first block."""
 
 _SEQUENCE = rb"\x30(?:\x82..|\x81.|[\0-\x7f])"
 _DER = (

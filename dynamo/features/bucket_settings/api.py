@@ -85,7 +85,7 @@ class _Settings(msgspec.Struct):
 
     versioning: Versioning | UnsetType = UNSET
     old_versions: KeptVersions | UnsetType | None = UNSET
-    """How long old versions stay, None for ever."""
+    """The time for which old versions stay, None for ever."""
 
     expiry: list[ExpiryRule] | UnsetType = UNSET
     other_rules: list[str] | UnsetType = UNSET

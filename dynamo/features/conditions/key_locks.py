@@ -18,7 +18,7 @@ class KeyLocks:
 
     def __init__(self) -> None:
         self._waiting: dict[RecordId, deque[Deferred[None]]] = {}
-        """Those who wait, for each file whose lock somebody holds."""
+        """The waiting requests, for each file whose lock somebody holds."""
         self._free: deque[RecordId] = deque()
         """The files whose locks are to be passed on, while another one is being passed on."""
 

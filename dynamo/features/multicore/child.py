@@ -34,7 +34,7 @@ class Child(ProcessProtocol):
     left: supervisor_messages.Left | None = None
 
     end: str = ""
-    """How the process has ended, in words. It is "" while the process runs."""
+    """The end of the process, in words. It is "" while the process runs."""
 
     is_finished: bool = False
     """True if the process stops, and has answered its last client."""

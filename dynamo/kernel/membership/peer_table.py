@@ -35,7 +35,7 @@ class PeerState:
     info: NodeInfo | None = None
     """The last answer of the member about itself, or None."""
     health: PeerHealth = PeerHealth.AWAY
-    """Whether this node may use the member. Only `PeerTable.apply` changes it."""
+    """The state that says if this node may use the member. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
     """Time since which the member has answered nothing over TCP, or None."""
     failure: str = ""

@@ -59,7 +59,7 @@ SPREAD = 0.5
 
 PASS_BYTES = 2 * 1024 * 1024
 FILE_BYTES = 1024
-"""What a pass costs, and what each file adds to it, besides the content of the files."""
+"""The cost of a pass, and that of each file in it, besides the content of the files."""
 
 NAME_BYTES = 64
 """The cost of a file name in a folder."""

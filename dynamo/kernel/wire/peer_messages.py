@@ -353,7 +353,7 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     """Same meaning as in `ReadReply`."""
 
     corrupt: tuple[bytes, ...] = ()
-    """Those of the keys whose record is corrupt on the peer. Their entries are empty."""
+    """The keys whose record is corrupt on the peer. Their entries are empty."""
 
 
 class BucketsReply(PeerReply, frozen=True, tag=5):

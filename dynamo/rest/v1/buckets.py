@@ -50,7 +50,7 @@ class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
     """`strict` counts only owners, and no nodes in their place."""
 
     public: Literal["read", "list"] | UnsetType | None = UNSET
-    """What everybody may do without a key. `list` includes `read`."""
+    """The right that everybody has without a key. `list` includes `read`."""
 
     max_bytes: _Bytes | UnsetType | None = UNSET
     """The size from which the bucket takes no more files."""

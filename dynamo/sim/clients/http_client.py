@@ -24,8 +24,8 @@ HELD_S = 30.0
 """Seconds for which a client that went on leaves some connections open."""
 
 Ending = Literal["reset", "close", "hold"]
-"""What a client does with a connection on which it gets no answer: reset it, close it (FIN), or
-leave it open for `HELD_S` while it goes on elsewhere."""
+"""The ways for a client to end a connection on which it gets no answer: reset it, close it (FIN),
+or leave it open for `HELD_S` while it goes on elsewhere."""
 
 IDLE_MAX = 4
 """Most idle connections that are kept to one node."""

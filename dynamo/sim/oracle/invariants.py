@@ -147,7 +147,7 @@ INVARIANTS: dict[str, Description] = {
         "as its file remembers it.",
     ),
 }
-"""What every run must keep, by the name that reports use.
+"""The invariants that every run must keep, by the name that reports use.
 
 *At rest* means that all faults are over, all nodes are up, and the cluster has settled
 (`Oracle.settled`). docs/internals/simulator.md says when each check runs, and which violations are

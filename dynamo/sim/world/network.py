@@ -63,7 +63,7 @@ class Link:
     """True while no data of streams passes."""
 
     firewall: Literal["", "drop", "refuse"] = ""
-    """What happens to the connections that this end opens. Those of the other end still work."""
+    """The fate of the connections that this end opens. Those of the other end still work."""
 
     holding: bool = False
     """True while the link holds packets back, to deliver them later."""

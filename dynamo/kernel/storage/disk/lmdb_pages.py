@@ -38,7 +38,7 @@ IS_LONG = 1
 """The flag of a node whose value has pages of its own. The node has the number of the first."""
 
 TREE = struct.Struct("=IHHQQQQQ")
-"""What LMDB stores of each table. The third number is the depth of its tree, and the last one is
+"""LMDB's header of a table. The third number is the depth of its tree, and the last one is
 the number of the root's page."""
 
 _UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
