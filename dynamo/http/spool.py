@@ -49,12 +49,19 @@ class Slot:
 
 
 class Spool:
-    """The temporary file of a node, in `folder`. `in_thread` runs calls in another thread."""
+    """The temporary file of a node, in `folder`. `in_thread` runs calls in another thread.
 
-    def __init__(self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes]) -> None:
+    `spare` bytes of the disk stay free.
+    """
+
+    def __init__(
+        self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes], spare: int = 0
+    ) -> None:
         self._folder, self._in_thread, self._random_bytes = folder, in_thread, random_bytes
         self._file: IO[bytes] | None = None
-        self._free = list(range(SLOTS_MAX))
+        self._spare = spare
+        # The first slot is taken first, because some file systems fill the holes of a file.
+        self._free = list(reversed(range(SLOTS_MAX)))
 
     async def put(self, pieces: Sequence[bytes]) -> Slot | None:
         """Write bytes to the file. Return None if it has no room, or if the disk fails.
@@ -68,7 +75,7 @@ class Spool:
         try:
             if self._file is None:
                 self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
-            await self._run(slot, lambda file: _write(file, slot, pieces))
+            await self._run(slot, lambda file: _write(file, slot, pieces, self._spare))
         except BaseException as error:
             self.free(slot)
             if isinstance(error, OSError):
@@ -116,7 +123,10 @@ def _crypt(slot: Slot, data: bytes) -> bytes:
     return Cipher(algorithms.AES(slot.key), modes.CTR(bytes(16))).encryptor().update(data)
 
 
-def _write(file: int, slot: Slot, pieces: Sequence[bytes]) -> None:
+def _write(file: int, slot: Slot, pieces: Sequence[bytes], spare: int) -> None:
+    disk = os.fstatvfs(file)
+    if disk.f_bavail * disk.f_frsize < spare + SLOT_BYTES:
+        raise OSError("The disk is nearly full.")
     data = _crypt(slot, b"".join(pieces))
     slot.size, slot.digest = len(data), blake3(data).digest()
     if os.pwrite(file, data, slot.number * SLOT_BYTES) < len(data):

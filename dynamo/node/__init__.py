@@ -22,7 +22,7 @@ from dynamo.features.multicore.other_parts import is_missed_by_others
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.storage.directory.opening import open_directory
-from dynamo.kernel.storage.disk.disk import LocalDisk, OpenDisk
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_folder
 from dynamo.node.node import Node
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
@@ -60,7 +60,7 @@ def makeNode(
         open_disk=open_disk,
         in_thread=aside,
         open_files=open_files,
-        spool=Spool(preparation.config.node.data_dir, aside, os.urandom),
+        spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
     )
     return Node(preparation, env)
 

@@ -7,6 +7,7 @@ import hashlib
 import os
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -19,11 +20,13 @@ from dynamo.http.site import ApiRoutes, site
 from dynamo.http.spool import Spool
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.node import makeNode
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import PAUSE_S, WATCHED_MIN, MemoryBudget
 from dynamo.runtime.worker_threads import run_here
 from tests.support.cluster import TestCluster, body_of
+from tests.support.disk import now
 from tests.support.http import Client, Clock, request_bytes
 
 MANY = WATCHED_MIN + 2
@@ -162,6 +165,21 @@ def test_a_real_node_has_a_spool_with_room_for_a_chunk(tmp_path: Path) -> None:
     node = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)
     assert node._env.spool is not None
     assert CHUNK_BYTES == LARGE_READ
+
+
+def test_the_spool_leaves_the_room_that_deletes_need(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
+    config = build({"listen": listen, "node": {"data_dir": str(tmp_path)}})
+    spool = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)._env.spool
+    disk = SimpleNamespace(f_frsize=1, f_bavail=RESERVE_BYTES)
+    monkeypatch.setattr(os, "fstatvfs", lambda file: disk)
+    assert now(Deferred.fromCoroutine(spool.put([b"part"]))) is None
+    disk.f_bavail += LARGE_READ
+    slot = now(Deferred.fromCoroutine(spool.put([b"part"])))
+    assert os.fstat(spool._file.fileno()).st_size == len(b"part"), "the file has no hole"
+    spool.free(slot)
 
 
 @pytest.mark.parametrize("chunks", [1, 3])
