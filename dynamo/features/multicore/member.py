@@ -28,7 +28,9 @@ from dynamo.features.multicore.supervisor_messages import Decoder, Start
 from dynamo.http.client_ports import ClientPorts
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.directory.identity import OutOfRing
+from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
 
@@ -97,7 +99,7 @@ class Member:
             node.start(is_supervised=True)
         except DynamoError as error:
             if self._config.node.process and isinstance(error, OutOfRing):
-                self._report_left(has_handed_over=False)
+                self._report_left(error.layout, error.records, has_handed_over=False)
                 os._exit(0)
             refuse_start(str(error))
         if self._config.listen.cluster.port != self._usual_port:
@@ -161,11 +163,8 @@ class Member:
         if why is None and self._receiver is None:
             self._begin_passing()
         port = self._config.listen.cluster.port
-        _report(
-            supervisor_messages.ProcessStatus(
-                why, node.client_ports.is_open, port, self._find_in_ring()
-            )
-        )
+        in_ring = self._find_in_ring(node.kernel.storage.layout_store.layout)
+        _report(supervisor_messages.ProcessStatus(why, node.client_ports.is_open, port, in_ring))
         self._pause_s = LOOK_S if why is None else min(self._pause_s * 1.05, LOOK_MAX_S)
         self._look_in(None if why is None else self._pause_s)
 
@@ -184,18 +183,17 @@ class Member:
         for site in sites:
             site.front = sender.serve
 
-    def _find_in_ring(self) -> frozenset[int]:
-        names, host = self._node.kernel.storage.layout_store.layout.names(), self._config.node.host
+    def _find_in_ring(self, layout: Layout) -> frozenset[int]:
+        names, host = layout.names(), self._config.node.host
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
-    def _report_left(self, *, has_handed_over: bool) -> None:
-        records = self._node.kernel.storage.records
+    def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
         # If a join is called off, the old owners have all files, because writes went to both.
-        is_called_off = (
-            self._joining_in == self._node.kernel.storage.layout_store.layout.version - 1
-        )
+        is_called_off = self._joining_in == layout.version - 1
         is_spare = (is_called_off or records.totals()[0] == 0) and not records.hints.has_any()
-        left = supervisor_messages.Left(has_handed_over or is_spare, 0 in self._find_in_ring())
+        left = supervisor_messages.Left(
+            has_handed_over or is_spare, 0 in self._find_in_ring(layout)
+        )
         if left.has_handed_over and left.is_host_in_ring and self._config.node.process:
             with suppress(OSError):  # It only matters if the host is killed before this ends.
                 note_handed_over(self._config.node.data_dir)
@@ -203,7 +201,9 @@ class Member:
 
     def leave(self) -> None:
         """End the process, because its member has left the ring."""
-        self._report_left(has_handed_over=self._node.kernel.cluster.view.has_handed_over)
+        storage, view = self._node.kernel.storage, self._node.kernel.cluster.view
+        layout = storage.layout_store.layout
+        self._report_left(layout, storage.records, has_handed_over=view.has_handed_over)
         self._reactor.stop()
 
     def _shut_down(self) -> Deferred[None]:

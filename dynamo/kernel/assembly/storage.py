@@ -55,4 +55,4 @@ class StorageParts:
             observe=observe,
         )
         self.records.resume()
-        check_directory(settings, self.node_state, self.layout_store)
+        check_directory(settings, self.node_state, self.layout_store, self.records)

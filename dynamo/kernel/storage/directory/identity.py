@@ -12,11 +12,13 @@ from random import Random
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
+from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import FILE, NodeState
 from dynamo.log import make_logger
@@ -25,12 +27,21 @@ log = make_logger()
 
 
 class OutOfRing(DynamoError):
-    """The data directory belongs to a member that has left the ring, or was removed."""
+    """The data directory belongs to a member that has left the ring, or was removed.
+
+    The node is never built, so the error has the last `layout` and the `records` of the directory.
+    """
 
     code = "out_of_ring"
 
+    def __init__(self, why: str, layout: Layout, records: RecordReader) -> None:
+        super().__init__(why)
+        self.layout, self.records = layout, records
 
-def check_directory(config: Settings, node_state: NodeState, layout_store: LayoutStore) -> None:
+
+def check_directory(
+    config: Settings, node_state: NodeState, layout_store: LayoutStore, records: RecordReader
+) -> None:
     """Raise `DynamoError` if the data directory belongs to another node or cluster, or to a member
     that has left the ring."""
     check_owner(config, node_of(node_state.actor), node_state.cluster)
@@ -38,7 +49,9 @@ def check_directory(config: Settings, node_state: NodeState, layout_store: Layou
         raise OutOfRing(
             f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
             "hold files that were deleted since then. To join again, set node.data_dir to a new "
-            "folder. Keep the old one until you know that the cluster lacks no file."
+            "folder. Keep the old one until you know that the cluster lacks no file.",
+            layout_store.layout,
+            records,
         )
 
 
