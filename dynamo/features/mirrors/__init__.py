@@ -7,6 +7,7 @@ They are a `TargetKind` of `dynamo.features.deliveries`.
     replicator             finds out what the other bucket can do, and chooses one of two ways:
     sync_to_s3               to any S3 store, with the requests of `s3_client/`
     sync_to_cluster          to a cluster of this store, by offers (`receive_from_cluster`)
+    s3_client/             requests to the other store; `remote_bucket` limits their bandwidth
     source_bucket          reads the originals; `read_copies` reads the copies
     paired_listing         both listings side by side, for the audit and for `verify`
     mismatches             the ways in which a copy can differ

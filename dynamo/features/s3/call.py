@@ -17,7 +17,13 @@ from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_id
-from dynamo.kernel.model.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
+from dynamo.kernel.model.names import (
+    BUCKET_BYTES_MAX,
+    KEY_BYTES_MAX,
+    check_key,
+    decode_path,
+    decode_text,
+)
 from dynamo.runtime.byte_source import ByteSource
 
 Headers = list[tuple[bytes, bytes]]
@@ -156,5 +162,5 @@ def check_object_key(key: str) -> str:
     try:
         return check_key(key)
     except BadRequest as error:
-        code = "KeyTooLongError" if len(key.encode()) > 1024 else "InvalidArgument"
+        code = "KeyTooLongError" if len(key.encode()) > KEY_BYTES_MAX else "InvalidArgument"
         raise S3Error(400, code, str(error)) from None
