@@ -25,6 +25,7 @@ from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_folder
 from dynamo.node.node import Node
+from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
 from dynamo.runtime.worker_threads import Run, run_here
 
@@ -41,6 +42,7 @@ def makeNode(
     aside: Run = run_here,
     open_files: int = OPEN_FILES,
     preparation: Preparation | None = None,
+    pauses: PauseDetector | None = None,
 ) -> Node:
     """Return a node that has not been started.
 
@@ -49,6 +51,7 @@ def makeNode(
     `open_disk`, the node stores its data in the folder `node.data_dir`. `aside` runs computations
     that take seconds, if possible in another thread. `open_files` is the number of files that this
     process may open. A member of a host gets the `preparation` that its supervisor has made.
+    `pauses` notices that the process has stood still; by default the node has one of its own.
     """
     preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_data_directory, preparation.config, reactor)
@@ -60,6 +63,7 @@ def makeNode(
         open_disk=open_disk,
         in_thread=aside,
         open_files=open_files,
+        pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
     )
     return Node(preparation, env)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ast
 import re
+from inspect import signature
 from pathlib import Path
 from runpy import run_path
 
@@ -13,7 +15,8 @@ from packaging.version import Version
 from twisted.internet.threads import deferToThread
 
 from dynamo import __version__
-from dynamo.config import load
+from dynamo.config import build, load
+from dynamo.node import makeNode
 from tests.support.processes import ROOT, Cluster, free_ports
 from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
 
@@ -72,6 +75,16 @@ def test_the_simulator_and_the_demo_keep_their_flags(
         return set(re.findall(r'add_argument\(\s*"([\w-]+)"', source))
 
     assert set() < flags(code[release]) <= flags(ROOT)
+
+
+@each_release()
+@pytest.mark.parametrize("function", [build, load, makeNode])
+def test_the_public_functions_keep_their_arguments(code, release, function) -> None:
+    sources = "".join(path.read_text() for path in (code[release] / "dynamo").rglob("*.py"))
+    pattern = rf"^def {function.__name__}\((.|\n(?!\n))*?\) -> (Config|Node|IService):"
+    parts = ast.walk(ast.parse(f"{re.search(pattern, sources, re.M)[0]} ..."))
+    earlier = [each.arg for each in parts if isinstance(each, ast.arg)]
+    assert [name for name in signature(function).parameters if name in earlier] == earlier
 
 
 @each_release(since=SECOND.protocol)

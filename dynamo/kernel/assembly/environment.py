@@ -42,13 +42,12 @@ class Environment:
     spool: Spool | None = None
     """The file in which the bytes of paused uploads wait. Without it they stay in memory."""
 
+    pauses: PauseDetector = attrs.Factory(lambda env: PauseDetector(env.reactor), takes_self=True)
     journal: Journal = attrs.field(init=False)
     metrics: Metrics = attrs.field(init=False, factory=Metrics)
-    pauses: PauseDetector = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.journal = Journal(self.wall_clock)
-        self.pauses = PauseDetector(self.reactor)
 
     def dice(self) -> Random:
         """Return random numbers for one part.
