@@ -83,7 +83,7 @@ def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
     run.check_strict_read()
     assert run.stage == "coming"
     why = f"Without {run.leaver} and {run.lost}, most owners"
-    assert why in " ".join(run.changes(run.here).waits_for())
+    assert why in " ".join(run.changes(run.here).layouts.waits_for())
     run.heal()
     run.wait(lambda: run.stage == "steady")
     run.check_strict_read()

@@ -112,7 +112,7 @@ def test_a_leave_waits_for_a_member_that_dies_before_others_have_its_files(retur
     cluster.nodes[second].background.runner.resume("transfer")
     cluster.pass_time(60)
     assert cluster.nodes[at].view.layout.in_ring(first)
-    assert f"{first} must hand over data before leaving" in " ".join(changes.waits_for())
+    assert f"{first} must hand over data before leaving" in " ".join(changes.layouts.waits_for())
     if returns:
         cluster.start(first, at, **world.settings)
     else:
