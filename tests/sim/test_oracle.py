@@ -140,7 +140,7 @@ def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.M
 def test_a_merge_that_forgets_the_old_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The replica replaces its record with the one that it receives."""
 
-    def merge(self: RecordStore, merging: Any, txn: Any, effects: Any) -> Any:
+    def merge(self: RecordStore, merging: Any, txn: Any, effects: Any, **_: Any) -> Any:
         bucket, key, new, _ = merging
         put_record(txn, effects, RECORDS, bucket, key, load_owned(txn, bucket, key), new)
         return new
