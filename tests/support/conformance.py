@@ -177,7 +177,9 @@ def check_operation(subject: Subject, operation: Any, seed: int, examples: int) 
         case.validate_response(answer, [getattr(checks, name) for name in wanted])
         if answer.status_code >= 500 and case.method != "HEAD":
             told = answer.json()
-            assert told.get("code", told.get("error")) in NOT_NOW, (case.as_curl_command(), told)
+            has_left = case.operation.path == "/v1/cluster/leave" and min(statuses) < 300
+            codes = (*NOT_NOW, "not_ready") if has_left else NOT_NOW
+            assert told.get("code", told.get("error")) in codes, (case.as_curl_command(), told)
 
     check()
     return statuses

@@ -247,7 +247,7 @@ class KeysApi:
     )
     async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
         """Take away the rights of an access key in a bucket."""
-        given = read_query(request, _CHOICE_OF_RIGHTS)
+        given, attempt = read_query(request, _CHOICE_OF_RIGHTS), read_attempt(request)
         refuse_unheeded(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
@@ -256,7 +256,7 @@ class KeysApi:
             wanted = given.get("right", right.right), given.get("prefix", right.prefix)
             if wanted == (right.right, right.prefix):
                 await self._keys.disallow(
-                    right, attempt=read_attempt(request), client_left=request.has_client_left
+                    right, attempt=attempt, client_left=request.has_client_left
                 )
         return Answer(204, [])
 
