@@ -153,6 +153,7 @@ def test_the_key_slash_finds_a_file(show: Open) -> None:
 def test_a_task_is_paused_and_resumed(show: Open) -> None:
     cluster = ServedCluster(3, secret="without a secret, that is the first problem")
     page = show(cluster, "node/n1")
+    page.wait_for_text("seen by n1")
     page.click("[aria-label='Pause: Look for damage on the disk']")
     page.wait("document.querySelector('.work .warn')?.innerText === 'paused'")
     assert paused(cluster) == ["scrub"]
@@ -173,6 +174,7 @@ def test_the_table_beside_the_ring_says_the_same(show: Open) -> None:
     cluster = cluster_without(5, "n3")
     partitions = cluster.ask("/v1/problems")["partitions"]
     page = show(cluster)
+    page.wait("document.querySelector('.place') && document.querySelector('.problems')")
     page.click(".ring-table summary")
     page.wait("document.querySelectorAll('.ring-table tbody tr').length === 5")
     first = page.js(

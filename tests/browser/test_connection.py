@@ -188,6 +188,7 @@ def test_a_page_that_does_not_arrive_says_so(show: Open) -> None:
     cluster = ServedCluster(1)
     cluster.fill("photos")
     page = show(cluster)
+    page.wait_for_text("seen by n1")  # The links move when the names have arrived.
     page.call("Network.setBlockedURLs", urls=["*/files_page.js"])
     page.click("nav a[href='#/files']")
     page.wait_for_text("The node did not send this page.")

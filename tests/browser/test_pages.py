@@ -165,6 +165,7 @@ def test_a_key_can_be_pasted_as_the_log_shows_it(show: Open) -> None:
 
 def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: Open) -> None:
     page = show(ServedCluster(1), "files")
+    page.wait_for_text("seen by n1")
     page.click_button("New bucket")
     page.wait("document.activeElement.name === 'name'")
     nodes = page.call("Accessibility.getFullAXTree")["nodes"]

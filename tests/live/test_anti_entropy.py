@@ -124,5 +124,11 @@ async def test_a_node_whose_disk_was_replaced_gets_everything_back(cluster: Clus
     assert got.body == large
     held = await cluster.replicas("n1", BUCKET, "7")
     assert held["n3"]["versions"] == []
-    assert held["n3"]["context"] == held["n1"]["context"]
+
+    async def is_equal() -> bool:
+        held = await cluster.replicas("n1", BUCKET, "7")
+        return held["n3"]["context"] == held["n1"]["context"]
+
+    # Once n3 has the tombstone, the owners may purge it, and one of them is first.
+    await until(is_equal, "n3 knows of the delete as much as n1")
     assert cluster.tracebacks() == ""
