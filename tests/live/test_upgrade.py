@@ -18,7 +18,7 @@ import pytest_twisted
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, SECOND, Release, each_release
+from tests.support.releases import FIRST, RELEASES, SECOND, Release, each_release
 
 pytestmark = pytest.mark.live
 
@@ -244,7 +244,7 @@ async def running(
 @pytest.mark.parametrize(
     "secret", [None, pytest.param(SECRET, marks=pytest.mark.long, id="secret")]
 )
-@each_release(long_before=CONDITIONAL_WRITES)
+@each_release(long_before=RELEASES[-1].protocol)
 @pytest_twisted.ensureDeferred
 async def test_clients_do_not_notice_an_upgrade(
     tmp_path: Path, release: Release, secret: str | None
