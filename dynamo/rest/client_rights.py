@@ -27,6 +27,10 @@ class ClientRights(Identity):
     `dynamo.features.access.gate.LimitedAccess`. The methods `require…` then raise `AccessDenied`.
     """
 
+    def author(self) -> str:
+        """Return the client as the author of a version, "" if nobody has asked who it is."""
+        return ""
+
     def require(self, action: str, bucket: str, key: str = "") -> None:
         """Require the right to do something with a bucket, or with the file `key`."""
 

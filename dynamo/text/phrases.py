@@ -6,7 +6,7 @@ and lines, which also show names that anybody may have chosen.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
 NAMES_MAX = 5
@@ -20,6 +20,12 @@ _TIMES = ((86400, "days", "days"), (3600, "h", "hours"), (60, "min", "min"))
 more exact."""
 
 _SIZES = ((1e15, "PB"), (1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
+
+_AUTHORS = {
+    "nobody": "a client without a key",
+    "lifecycle": "a lifecycle rule",
+    "mirror": "a mirror",
+}
 
 
 def spoken_time(seconds: float) -> str:
@@ -106,6 +112,21 @@ def epoch(iso: str | None) -> float | None:
         return datetime.fromisoformat(iso).timestamp() if iso else None
     except (ValueError, TypeError):
         return None
+
+
+def author_words(author: Mapping[str, str] | None) -> str:
+    """Return the author of a version, as a node's JSON has it, such as "app (DKX4…)"."""
+    if author is None:
+        return MISSING
+    kind, key = author["kind"], key_words(author["key"], author["name"])
+    if kind == "key":
+        return key
+    return f"{_AUTHORS.get(kind, kind)}, with {key}" if key else _AUTHORS.get(kind, kind)
+
+
+def key_words(key_id: str, name: str) -> str:
+    """Return an access key with its name, if it has one."""
+    return f"{name} ({key_id})" if name and name != key_id else key_id
 
 
 def names(found: Sequence[str], most: int = 12) -> str:

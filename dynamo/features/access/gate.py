@@ -31,6 +31,7 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Guard
+from dynamo.kernel.model.formats.authors import encode_author
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -217,6 +218,10 @@ class LimitedAccess(RequestAccess):
         request = self._owner()
         assert request is not None, "rights are asked for while their request exists"
         return request
+
+    def author(self) -> str:
+        known = self._gate.table.keys.get(self.key_id)
+        return encode_author(self.kind, self.key_id, "" if known is None else known.name)
 
     def require(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None

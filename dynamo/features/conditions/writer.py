@@ -34,6 +34,7 @@ from dynamo.kernel.coordinator.seams import ConditionalOrder
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Guard, Refusal
+from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (
@@ -243,6 +244,7 @@ class ConditionalWriter:
             draft = make_delete_marker(request.write)
             if not versioning:
                 draft = make_draft(write=request.write, size=0, etag="", deleted=True)
+            draft = with_author(draft, request.order.author)
         if bucket.bucket_id in replicas.buckets.table.doubtful:
             draft = isolated_writes.mark(draft)
         after = known.newest_stamp()

@@ -15,6 +15,7 @@ from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
+from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.names import check_prefix
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
@@ -43,6 +44,8 @@ class _Change(msgspec.Struct):
 
     size: int | UnsetType = UNSET
     etag: str | UnsetType = UNSET
+    author: Author | UnsetType = UNSET
+    """Who has made this version, or has deleted the file, if that is known."""
 
 
 class _ChangePage(msgspec.Struct):
@@ -102,6 +105,7 @@ def _change_json(change: Change) -> _Change:
     version = change.version
     version_id = None if version is None else change.version_id or version.id
     content = _Change(change.key, change.event, version_id, timestamp(change.time_ms), change.order)
+    content.author = change.author or UNSET
     if version is not None and change.event == "stored":
         content.size, content.etag = version.size, version.etag
     return content

@@ -115,7 +115,7 @@ class Looker:
             merged = merge_records([*sound.values()], latest=latest)
             equal = [name for name, records in sound.items() if records.has_same_versions(merged)]
         version_id, version = merged.current(latest=latest) or ("", None)
-        state = FileState(version_id, version, merged.last_stamp(), merged.is_expired(version))
+        state = merged.state(version_id, version)
         witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
         quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
         is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
@@ -169,10 +169,8 @@ class Looker:
             self.why_held = _explain_hold(copies, owners) or str(error)
             return None
         if newest is None:
-            state = FileState("", None, merged.last_stamp(), merged.is_expired(None))
-            return FileFinding(state, copies)
-        version, stamp = newest.version.strip(), max(newest.version.stamp, merged.last_stamp())
-        return FileFinding(FileState(newest.id, version, stamp, merged.is_expired(version)), copies)
+            return FileFinding(merged.state("", None), copies)
+        return FileFinding(merged.state(newest.id, newest.version.strip()), copies)
 
 
 def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:

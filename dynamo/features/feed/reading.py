@@ -278,6 +278,7 @@ def _changes_of(
             is_minor,
             state.is_deleted and state.is_expired,
             page.unread_ms,
+            state.author,
         )
         for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)
     )

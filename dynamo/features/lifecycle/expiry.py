@@ -44,6 +44,7 @@ from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author
 from dynamo.kernel.model.formats.versions import NULL, make_id
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
@@ -136,6 +137,7 @@ class FileExpiry:
         is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
         marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
         draft = with_history(make_delete_marker(marker_id.encode()), file)
+        draft = with_author(draft, LIFECYCLE_RULE)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
         if versioning_of(bucket.properties) != "Suspended":
             found = self._record_of(bucket, file, marker_id)

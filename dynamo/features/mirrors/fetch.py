@@ -27,6 +27,7 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.formats.authors import MIRROR, with_author
 from dynamo.kernel.model.formats.metadata import HTTP_MARK
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
@@ -98,6 +99,7 @@ class Fetcher:
 
     async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
         def finish(draft: Version) -> Version:
+            draft = with_author(draft, MIRROR)
             return replace(draft, stamp=stamp, etag=draft.etag if etag is None else etag)
 
         assert held.found is not None

@@ -50,7 +50,8 @@ from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
-from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
+from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
 from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
 from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
@@ -180,6 +181,8 @@ class OfferReceiver:
     async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
         stamp, meta = stamp_for(held, offer), dict(offer.meta)
         meta.pop(RESTORED, None)  # These bytes have come anew, so they count for the size limit.
+        sender = decode_author(self.access.author()) or Author(MIRROR)
+        meta[AUTHOR_META] = encode_author(MIRROR, sender.key, sender.name)  # Whatever it claims.
         notes = notes_for(offer, self.request.site, stamp, self._now())
         if not offer.is_deleted:
             await self._require_room(offer)

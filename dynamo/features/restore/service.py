@@ -222,7 +222,12 @@ class Restorer:
             require_versioning(now.bucket)
             client_left, guard = self.request.has_client_left, access.guard_of(name, key)
             await self.coordinator.delete(
-                name, key, options=STRICT, condition=guard, client_left=client_left
+                name,
+                key,
+                options=STRICT,
+                condition=guard,
+                client_left=client_left,
+                author=access.author(),
             )
 
     async def _write_again(self, told: RestoredFile, version_id: str) -> None:
@@ -239,7 +244,13 @@ class Restorer:
             upload = upload_again(self.coordinator, found, version, notes)
             client_left, guard = self.request.has_client_left, access.guard_of(name, key)
             written = await self.coordinator.put(
-                name, key, upload, options=STRICT, condition=guard, client_left=client_left
+                name,
+                key,
+                upload,
+                options=STRICT,
+                condition=guard,
+                client_left=client_left,
+                author=access.author(),
             )
             told.id = written.version_id
 

@@ -189,6 +189,7 @@ class _Deletion:
             condition=condition,
             attempt=read_attempt(self.call.request),
             client_left=client_left,
+            author=self.call.access.author(),
         )
 
 

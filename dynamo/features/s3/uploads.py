@@ -64,6 +64,7 @@ def store_object(
         condition=read_condition(call),
         attempt=read_attempt(call.request),
         client_left=call.request.has_client_left,
+        author=call.access.author(),
     )
 
 

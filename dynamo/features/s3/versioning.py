@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.features.s3.access.users import owners_in
+from dynamo.features.s3.access.users import author_element, owners_in
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
@@ -23,6 +23,7 @@ from dynamo.features.versioning.rules.file_versions import FileVersion, versioni
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -123,6 +124,8 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
 def _entry(listed: FileVersion, encode: Encoder, owner: str) -> str:
     """Return the element for a version or a delete marker."""
     version = listed.version
+    if listed.is_delete_marker and (author := author_of(version)):
+        owner = author_element(author)
     elements = [
         element("Key", encode(listed.key)),
         element("VersionId", listed.id),

@@ -21,6 +21,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
@@ -46,6 +47,8 @@ class _Version(msgspec.Struct):
 
     size: int | None
     etag: str | None
+    author: Author | None
+    """None if that is not known."""
 
 
 class _VersionPage(msgspec.Struct):
@@ -60,6 +63,7 @@ class _VersionPage(msgspec.Struct):
 class _DeletedFile(msgspec.Struct):
     key: str
     deleted: Moment
+    author: Author | None
 
 
 class _DeletedPage(msgspec.Struct):
@@ -141,7 +145,7 @@ class VersionsApi:
         # If rules have removed all content of a file, only its delete marker is left.
         kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
         objects = [
-            _DeletedFile(each.key, timestamp(written_ms(each)))
+            _DeletedFile(each.key, timestamp(written_ms(each)), author_of(each.version))
             for each in page.versions
             if each.is_latest and each.is_delete_marker and each.key in kept
         ]
@@ -167,4 +171,5 @@ def _version_json(found: FileVersion) -> _Version:
         deleted=found.is_delete_marker,
         size=found.version.size if has_content else None,
         etag=found.version.etag if has_content else None,
+        author=author_of(found.version),
     )

@@ -30,6 +30,7 @@ from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions,
 from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, make_id, record_key
 from dynamo.kernel.model.record import EMPTY, Record, Version
 
@@ -49,7 +50,9 @@ class VersionedFiles:
         A version that nobody can read does not keep clients from storing a new one.
         """
         replicas, quorum, attempt = self.replicas, order.quorum, order.attempt
-        draft = order.draft or make_delete_marker(replicas.write_id(attempt))
+        draft = order.draft or with_author(
+            make_delete_marker(replicas.write_id(attempt)), order.author
+        )
         is_enabled, tries = versioning_of(bucket.properties) == "Enabled", list[Try]()
         if attempt is not None and is_enabled:
             newest, tries = await find_tries(replicas, bucket.bucket_id, quorum, key, attempt.write)

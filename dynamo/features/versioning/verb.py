@@ -14,7 +14,7 @@ from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
 from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, moment, printable, size
+from dynamo.text.phrases import MISSING, author_words, moment, printable, size
 
 
 @click.command()
@@ -43,7 +43,7 @@ def command(session: Session, file: str) -> None:
         versions = [version for page in pages for version in page["versions"]]
         seconds = Counter(version["modified"][:19] for version in versions)
         rows = [_row(each, now, seconds[each["modified"][:19]] > 1) for each in versions]
-        print_table(("VERSION", "WRITTEN", "SIZE", "STATE"), rows, right="SIZE")
+        print_table(("VERSION", "WRITTEN", "SIZE", "STATE", "BY"), rows, right="SIZE")
     if pages[0]["versioning"] != "on":
         click.echo(
             f"Versioning is {pages[0]['versioning']}, so changes leave no old versions. "
@@ -77,14 +77,16 @@ def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[s
         written = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", written)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
     shown = MISSING if version["size"] is None else size(version["size"])
-    return version["id"], written, shown, state
+    return version["id"], written, shown, state, author_words(version.get("author"))
 
 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
-    rows = [(name, "") for page in pages for name in page["prefixes"]]
-    files = (file for page in pages for file in page["objects"])
-    rows += [(file["key"], moment(file["deleted"], now, with_seconds=True)) for file in files]
+    rows = [(name, "", "") for page in pages for name in page["prefixes"]]
+    for file in (file for page in pages for file in page["objects"]):
+        when = moment(file["deleted"], now, with_seconds=True)
+        rows.append((file["key"], when, author_words(file.get("author"))))
     if rows:
-        print_table(("NAME", "DELETED"), [(f"{folder.bucket}/{key}", when) for key, when in rows])
+        named = [(f"{folder.bucket}/{key}", *rest) for key, *rest in rows]
+        print_table(("NAME", "DELETED", "BY"), named)
     else:
         click.echo(f"No deleted file is kept directly in {folder}.", err=True)

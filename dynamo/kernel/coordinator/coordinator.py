@@ -39,6 +39,7 @@ from dynamo.kernel.coordinator.seams import (
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
+from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Version
 from dynamo.kernel.wire.context_token import ContextTokens
@@ -48,8 +49,9 @@ class Coordinator(BucketOperations):
     """The operations that a client can ask for, on any node.
 
     Operations that change something take a function `client_left`, which returns True once the
-    client has closed its connection. They then raise `ClientLeft` and change nothing. Every
-    operation may raise `NotReady` if this node has not joined its cluster yet.
+    client has closed its connection. They then raise `ClientLeft` and change nothing. Their
+    `author` is the result of `encode_author`. Every operation may raise `NotReady` if this node has
+    not joined its cluster yet.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Coordinator(BucketOperations):
         condition: Condition | None = None,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
+        author: str = "",
     ) -> WriteResult:
         """Store a body as a new version of a file.
 
@@ -108,7 +111,7 @@ class Coordinator(BucketOperations):
         write = self.replicas.write_id(attempt if asked is None else asked.attempt)
         raw, layout = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, quorum, write)
-        draft = received.draft
+        draft = with_author(received.draft, author)
         try:
             if quotas is not None and length is None:
                 await quotas.require_room(self, found, key, draft.size, attempt)
@@ -164,6 +167,7 @@ class Coordinator(BucketOperations):
         version_id: str = "",
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
+        author: str = "",
     ) -> WriteResult:
         """Delete the versions that `context` has seen.
 
@@ -180,9 +184,12 @@ class Coordinator(BucketOperations):
         condition = condition if context is None else None
         asked = self._with_condition(found, key, options, condition, attempt, client_left)
         if asked is not None:
+            asked = asked._replace(author=author)
             await self._conditions.check(asked, is_large=False)
         raw = record_key(key, version_id or NULL).encode()
-        order = WriteOrder(found.bucket_id, raw, None, context, quorum, attempt, client_left)
+        order = WriteOrder(
+            found.bucket_id, raw, None, context, quorum, attempt, client_left, author=author
+        )
         if version_id and asked is None:
             return await self.replicas.write(order)
         return await self._write(found, key, order, asked)

@@ -62,6 +62,8 @@ class ConditionalOrder(NamedTuple):
     condition: Condition
     attempt: Attempt
     client_left: Callable[[], bool]
+    author: str = ""
+    """The encoded author of a delete. A draft has its own."""
 
 
 class ConditionalWrites(Protocol):

@@ -35,6 +35,8 @@ class WriteOrder(msgspec.Struct, frozen=True):
     """A stamp that the new version's stamp must exceed."""
     is_new_key: bool = False
     """True if nobody can have written this key before."""
+    author: str = ""
+    """The encoded author of a delete. A draft has its own."""
 
     @property
     def record_id(self) -> RecordId:

@@ -193,6 +193,7 @@ class WriteCoordinator:
                 claims=claims,
                 latest=quorum.keeps_latest,
                 write=order.write,
+                author=order.author,
                 owner=me in preference.all_owners,
                 missed_by=preference.owners_to_hint(me),
             )
@@ -255,6 +256,7 @@ class WriteCoordinator:
             context=order.context,
             latest=order.quorum.keeps_latest,
             write=order.write,
+            author=order.author,
         )
         check_growth(reserved.record, record)
         spread = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)

@@ -46,6 +46,7 @@ from typing import Any
 import msgspec
 
 from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.formats.metadata import AUTHOR_META
 from dynamo.kernel.model.formats.notes import LOCKS, REMOVED, SETTLED
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
@@ -379,12 +380,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         min_counter: int = 0,
         counter: int = 0,
         write: bytes = b"",
+        author: str = "",
     ) -> Record:
         """Return the record after one write.
 
         `draft` is the new content, None for a delete. `context` is what the client had seen. None
         stands for all that is held here, and `{}` for nothing, as in a create. `write` is the id of
-        a delete that has a retry key.
+        a delete that has a retry key. With `latest`, a delete is a version, and has the `author`.
 
         The new dot belongs to `actor`. Its counter is `counter` if one was reserved. Otherwise it
         is higher than `min_counter` and than the actor's counter in the context.
@@ -407,7 +409,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         counter = counter or max(union.get(actor, 0), min_counter) + 1
         union[actor] = max(counter, union.get(actor, 0))
         if draft is None:
-            made = Version(actor, counter, stamp, write, 0, "", deleted=True)
+            meta = {AUTHOR_META: author} if author else {}
+            made = Version(actor, counter, stamp, write, 0, "", meta=meta, deleted=True)
         else:
             made = draft.named(actor, counter, stamp, b"" if latest else _twin_mark(write, seen))
         if latest:

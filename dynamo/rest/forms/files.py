@@ -140,6 +140,7 @@ class FileForms:
             condition=rights_of(request).guard_of(bucket, key),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
+            author=rights_of(request).author(),
         )
         return answer(Success("Success", host_of(written.coordinator)))
 
@@ -187,6 +188,7 @@ class FileForms:
                 condition=rights_of(request).guard_of(bucket, key),
                 attempt=read_attempt(request),
                 client_left=request.has_client_left,
+                author=rights_of(request).author(),
             )
         clocks = _vector_clocks(written.clocks)
         return answer(_Written("Success", host_of(written.coordinator), clocks))

@@ -135,6 +135,7 @@ class FilesApi:
             condition=read_condition(request, name, path),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
+            author=rights_of(request).author(),
         )
         version, nodes = written.version, node_headers(written.coordinator, written.replicas)
         assert version is not None, "a put makes a version"
@@ -165,6 +166,7 @@ class FilesApi:
             condition=read_condition(request, name, path),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
+            author=rights_of(request).author(),
         )
         return Answer(204, list(node_headers(written.coordinator, written.replicas)))
 

@@ -7,6 +7,7 @@ from typing import Literal, Protocol
 import msgspec
 
 from dynamo.errors import CallersFault
+from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.record import Version
 
 EXPIRED = "::expired"
@@ -59,6 +60,9 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
     unread_ms: int = 0
     """The time from which on the change may stand for earlier writes of the file too."""
+
+    author: Author | None = None
+    """Who has made the current version, or has deleted the file. None if that is not known."""
 
 
 class ChangePage(msgspec.Struct, frozen=True):

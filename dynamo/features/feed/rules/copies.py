@@ -9,6 +9,7 @@ import msgspec
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.feed.rules.entries import file_of
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of
 from dynamo.kernel.model.formats.notes import REMOVED, RETENTION
 from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
@@ -53,6 +54,21 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
         last = current or max(deleted, key=lambda version: version.stamp, default=None)
         return last is not None and (EXPIRED in last.meta or bool(text_of(last.notes, EXPIRED)))
 
+    def author(self, current: Version | None) -> Author | None:
+        """Return who has made the `current` version, or has deleted the file. None if not known."""
+        if current is not None:
+            return author_of(current)
+        if self.is_expired(None):
+            return Author(LIFECYCLE_RULE)
+        # A version that was deleted by its id does not say by whom.
+        stamp = self.last_stamp()
+        return next((author_of(v) for v in self.own.versions if v.stamp == stamp), None)
+
+    def state(self, version_id: str, current: Version | None) -> FileState:
+        """Return the state of the file, whose `current` version has this id."""
+        stamp = max(self.last_stamp(), 0 if current is None else current.stamp)
+        return FileState(version_id, current, stamp, self.is_expired(current), self.author(current))
+
     def last_stamp(self) -> int:
         """Return the stamp of the last write or delete, 0 if there is none."""
         stamp = last_stamp(self.own)
@@ -83,6 +99,7 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
     """The stamp of the last change, 0 if it is not known."""
 
     is_expired: bool = False
+    author: Author | None = None
 
     @property
     def is_deleted(self) -> bool:

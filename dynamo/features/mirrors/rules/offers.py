@@ -17,6 +17,7 @@ import msgspec
 
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.documents import Document, Documents, join_documents, text_of
+from dynamo.kernel.model.formats.metadata import AUTHOR_META
 from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -156,7 +157,7 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
         bare,
         size=version.size,
         content_type=version.content_type,
-        meta=version.meta,
+        meta={name: text for name, text in version.meta.items() if name != AUTHOR_META},
         notes=tuple(note for note in version.notes if note.name in COPIED_NOTES),
     )
 

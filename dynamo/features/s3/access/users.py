@@ -16,6 +16,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import element
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents, text_of
+from dynamo.kernel.model.formats.authors import Author
 
 Users = Mapping[str, StoredKey]
 """The access keys of the cluster, by id."""
@@ -29,6 +30,12 @@ def user_parts(users: Users, key_id: str) -> str:
     known = users.get(key_id)
     name = known.name if known is not None and known.name else key_id or NOBODY
     return element("ID", key_id or NOBODY) + element("DisplayName", name)
+
+
+def author_element(author: Author) -> str:
+    """Return the element that names the author of a delete marker as its owner."""
+    name = author.name or author.key or author.kind
+    return element("Owner", None, element("ID", author.key or NOBODY), element("DisplayName", name))
 
 
 def find_user(users: Users, user_id: str) -> str:

@@ -162,6 +162,7 @@ async def _make_object(
         condition=condition,
         attempt=_attempt_of(upload) if condition is None else read_attempt(call.request),
         client_left=call.request.has_client_left,
+        author=call.access.author(),
     )
 
 

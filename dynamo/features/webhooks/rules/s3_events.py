@@ -1,8 +1,8 @@
 """Changes in the JSON of S3's event messages, version 2.1.
 
 The fields `EventName`, `Key`, `contentType` and `userMetadata` are MinIO's additions, which many
-receivers of webhooks read. The feed does not know who has made a change, so those fields are empty,
-or have the unspecified address where parsers demand one.
+receivers of webhooks read. The feed knows the author of a change, but not its request. So those
+fields are empty, or have the unspecified address where parsers demand one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ _SAME = {
     "eventVersion": "2.1",
     "eventSource": "aws:s3",
     "awsRegion": "us-east-1",
-    "userIdentity": {"principalId": ""},
     "requestParameters": {"sourceIPAddress": "0.0.0.0"},
     "responseElements": {"x-amz-request-id": "", "x-amz-id-2": ""},
 }
@@ -146,14 +145,16 @@ class EventWriter:
             about["versionId"] = change.version_id
         about["sequencer"] = f"{change.order:016X}"
         seconds, ms = divmod(change.time_ms, 1000)
-        return self._forms[event, rule_id] % (_write_second(seconds), ms, _encode(about))
+        who = _encode("" if change.author is None else change.author.key or change.author.kind)
+        return self._forms[event, rule_id] % (_write_second(seconds), ms, who, _encode(about))
 
 
 def _make_form(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
-    """Return a record with places for the second, the millisecond and the object."""
+    """Return a record with places for the second, the millisecond, the author and the object."""
     s3 = {"s3SchemaVersion": "1.0", "configurationId": rule_id, "bucket": bucket}
     record = _encode({**_SAME, "eventName": event, "s3": s3}).replace(b"%", b"%%")
-    return b'{"eventTime":"%b.%03dZ",' + record[1:-2] + b',"object":%b}}'
+    head = b'{"eventTime":"%b.%03dZ","userIdentity":{"principalId":%b},'
+    return head + record[1:-2] + b',"object":%b}}'
 
 
 @lru_cache(maxsize=16)

@@ -7,6 +7,7 @@ are here, and the rules for their use are with the features. None of them may ch
     notes         notes of a version that decide a merge, such as locks
     proposals     conditional writes that are not decided yet
     metadata      the kinds of names in the metadata of a version
+    authors       who has made a version
     encryption    the document of a bucket that encrypts its files
     parts         the list of the parts in which a file was uploaded
     upload_names  keys of uploads that are not complete

@@ -20,6 +20,9 @@ KEY_META = "::content-key"
 """Name of the metadata that marks an encrypted file. It has the kind of the wrapping key, a space,
 and the wrapped content key."""
 
+AUTHOR_META = "::author"
+"""Name of the metadata that says who has made a version (`dynamo.kernel.model.formats.authors`)."""
+
 
 def shown_meta(meta: Mapping[str, str]) -> dict[str, str]:
     """Return the metadata that a client has stored, without that of this store."""

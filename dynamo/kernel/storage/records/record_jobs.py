@@ -57,6 +57,7 @@ def write_version(
     context: Context | None,
     latest: bool,
     write: bytes,
+    author: str = "",
 ) -> Record:
     """Return the record after a client's write. The new dot and stamp lie above all that this node
     has given out.
@@ -72,6 +73,7 @@ def write_version(
         latest=latest,
         min_counter=signature.counter,
         write=write,
+        author=author,
     )
     check_growth(known, new)
     counter = new.context.get(signature.actor, 0)

@@ -146,15 +146,16 @@ class RecordStore(RecordReader):
         claims: Context | None = None,
         latest: bool = False,
         write: bytes = b"",
+        author: str = "",
         owner: bool = True,
         missed_by: Sequence[str] = (),
     ) -> Deferred[Record]:
         """Give a client's write its dot and store it. The Deferred fires with the new record.
 
         `draft` is None for a delete, and `write` is then the id of a delete that the client may
-        repeat. A write without `context` replaces everything stored here, and also the open dots in
-        `claims`. If this node is not an `owner` of the key, it stores the record as fallback. The
-        owners in `missed_by` get hints.
+        repeat, and `author` its author. A write without `context` replaces everything stored here,
+        and also the open dots in `claims`. If this node is not an `owner` of the key, it stores the
+        record as fallback. The owners in `missed_by` get hints.
 
         The Deferred fails with `Corrupt` if the stored record is corrupt, because the write could
         not replace it correctly. If no node can repair that record, the write goes ahead.
@@ -172,7 +173,7 @@ class RecordStore(RecordReader):
             if other.has_history():
                 known = old.merge(bodies.join(txn, beside, row, other), latest=latest)
             seen = join_contexts(known.context, claims) if context is None and claims else context
-            new = write_version(txn, known, draft, actor, stamp, seen, latest, write)
+            new = write_version(txn, known, draft, actor, stamp, seen, latest, write, author)
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
                 if new is EMPTY:
