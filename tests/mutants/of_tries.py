@@ -141,7 +141,7 @@ MUTANTS = (
         "I13",
         chunks.test_a_new_owner_verifies_the_chunks_that_it_has_already,
         Edit(
-            "dynamo.kernel.rebalance.pull_pass:PartitionPull._merge_all",
+            "dynamo.kernel.rebalance.pull_pass:PartitionPull._complete",
             "await self._fetch_chunks(outcome)",
             "pass",
         ),

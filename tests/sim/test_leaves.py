@@ -11,8 +11,8 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.rebalance import partition_pull
 from tests.support.cluster import GossipCluster
+from tests.support.tasks import slow_down_pulls
 
 KEYS = [f"k{number}" for number in range(40)]
 
@@ -75,7 +75,7 @@ def test_a_leave_waits_until_another_owner_has_recovered_its_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The member that gains the partition is down."""
-    monkeypatch.setattr(partition_pull, "KEYS_PER_S", 10)
+    slow_down_pulls(monkeypatch, 10)
     world = Leaving(copies=2)
     first, second, gains, _, _ = world.ranking
     world.cluster.nodes[gains].kill()
@@ -88,7 +88,7 @@ def test_a_bucket_keeps_its_copies_while_a_member_recovers_its_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """With fewer copies, the member would not ask the others for what it lost."""
-    monkeypatch.setattr(partition_pull, "KEYS_PER_S", 10)
+    slow_down_pulls(monkeypatch, 10)
     world = Leaving(copies=2)
     first, _, _, _, at = world.ranking
     world.replace_disk(first)

@@ -28,6 +28,7 @@ from tests.support.simulated import (
     reading,
     start_world,
 )
+from tests.support.tasks import slow_down_pulls
 
 VICTIM = "n2"
 SMALL = 40
@@ -142,7 +143,7 @@ def check_whole(world: World, expected: Bodies) -> None:
 @pytest.fixture(params=[1, pytest.param(2, marks=pytest.mark.long)])
 def world(request: Any, monkeypatch: Any) -> World:
     """Five nodes that recover slowly and in small steps, so that the tests can watch them."""
-    monkeypatch.setattr(partition_pull, "KEYS_PER_S", 2)
+    slow_down_pulls(monkeypatch, 2)
     monkeypatch.setattr(partition_pull, "ROUND_MIN", 2)
     monkeypatch.setattr(partition_pull, "ROUND_MAX", 2)
     return world_of(request.param)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from twisted.internet.task import Clock
+import pytest
+from twisted.internet.task import Clock, deferLater
 
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 
 
 class ScriptedTask(Task):
@@ -43,3 +45,19 @@ def make_runner(
 ) -> Runner:
     """Return a runner without tasks."""
     return Runner(clock, admission or AdmissionControl(), node or ScriptedNode())
+
+
+def slow_down_pulls(monkeypatch: pytest.MonkeyPatch, keys_per_s: float) -> None:
+    """Let nodes copy partitions so slowly that a test can watch it."""
+    step = PartitionPuller.step
+
+    async def slow_step(puller: PartitionPuller) -> bool:
+        clock: Any = puller.clock
+        began, keys = clock.seconds(), puller.state.keys
+        more = await step(puller)
+        owed = (puller.state.keys - keys) / keys_per_s - (clock.seconds() - began)
+        if owed > 0:
+            await deferLater(clock, owed)
+        return more
+
+    monkeypatch.setattr(PartitionPuller, "step", slow_step)

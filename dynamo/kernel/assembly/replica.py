@@ -25,7 +25,8 @@ class ReplicaParts:
         self, settings: Settings, env: Environment, storage: StorageParts, cluster: ClusterParts
     ) -> None:
         records, buckets, view = storage.records, storage.buckets, cluster.view
-        self.admission = AdmissionControl(settings.limits.background_latency)
+        keeper = ChunkKeeper(records, env.reactor)
+        self.admission = AdmissionControl(settings.limits.background_latency, keeper)
         """Limits background work while clients wait."""
         exchanges = ExchangeHistory()
         new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
@@ -55,6 +56,5 @@ class ReplicaParts:
         self.tombstone_responder = TombstoneResponder(
             records, view, storage.node_state, cluster.agreed_clock.wall_ms
         )
-        keeper = ChunkKeeper(records, env.reactor)
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, keeper):
             self.local.handlers.update(responder.handlers())

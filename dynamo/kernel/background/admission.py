@@ -17,6 +17,9 @@ A client that usually waits 10 ms notices 30 ms, although 30 ms is far below a t
 slow disks. The usual latency is measured in *quiet* seconds, which are those with almost no
 background work.
 
+The latency of a request does not show how fast its body travels. So while clients upload or
+download large files, the share is at most `BESIDE_STREAMS`.
+
 Some tasks restore lost copies or add capacity. They must end even if clients never pause, so
 `guaranteed_share` gives them a minimum share of the time. It starts small, because most of this
 work ends soon, and then grows up to a bound.
@@ -29,6 +32,7 @@ import math
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable
+from typing import Protocol
 
 import attrs
 
@@ -36,6 +40,9 @@ from dynamo.kernel.settings import TARGET_S
 
 FLOOR = 0.05
 """Lowest share of time for background work."""
+
+BESIDE_STREAMS = 0.25
+"""Highest share while clients upload or download large files."""
 
 INCREASE = 0.02
 """Growth of the share in each second with good latencies."""
@@ -85,6 +92,13 @@ to about a tenth. The target is a bucket's bound, so comparing with it is exact.
 DOUBLINGS_BELOW, DOUBLINGS_ABOVE = 6, 8
 
 
+class Streams(Protocol):
+    """The large bodies of clients: `dynamo.kernel.replica.chunk_keeper.ChunkKeeper`."""
+
+    def is_streaming(self) -> bool:
+        """Return True if a client uploads or downloads chunks of this node."""
+
+
 @attrs.define
 class _Slot:
     """The events of one second."""
@@ -108,7 +122,8 @@ class AdmissionControl:
     `target` is in seconds. Each `now` is in seconds, and all of them come from the same clock.
     """
 
-    def __init__(self, target: float = TARGET_S) -> None:
+    def __init__(self, target: float = TARGET_S, streams: Streams | None = None) -> None:
+        self._streams = streams
         # `limit` is the latency that clients may see now. It is never above `target`.
         self.target = self.limit = target
         self._bounds = [
@@ -141,6 +156,8 @@ class AdmissionControl:
     def share(self, now: float) -> float:
         """Return the part of the time that all background work may use, from `FLOOR` to 1."""
         self._advance(now)
+        if self._streams is not None and self._streams.is_streaming():
+            return min(self._share, BESIDE_STREAMS)
         return self._share
 
     def share_for_peers(self, now: float) -> float:
@@ -149,9 +166,9 @@ class AdmissionControl:
         This second and the next one do not count as quiet, because the peer's requests may slow
         down clients.
         """
-        self._advance(now)
+        share = self.share(now)
         self._last_served = now // SLOT_S
-        return self._share
+        return share
 
     def pause(
         self,

@@ -8,7 +8,7 @@ Clients come first (Dynamo §6.5). After each step the task pauses, in proportio
 the step took. `dynamo.kernel.background.admission` decides how long, by how long clients wait. So
 all tasks together keep to a share of the time, which they divide by weight. A step that finds
 nothing to do costs no pause. Waiting for a disk or a peer counts as time used, because it is their
-time too.
+time too. A step that copies a large file makes its pauses between the chunks (`Runner.give_way`).
 
 A task that restores lost copies or adds capacity has a guaranteed share, so that it ends under any
 load. An operator can also hurry a task. It then makes no pauses until its work is done.
@@ -22,6 +22,7 @@ from typing import Literal, Protocol
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError
@@ -38,6 +39,9 @@ PAUSE_MAX_S = 60.0
 IDLE_BEAT_S = 1.0
 """Idle tasks are stepped together, at multiples of these seconds. To wake a process that sleeps
 costs more than such a step."""
+
+SLICE_S = 0.05
+"""Seconds for which a long step works between two pauses."""
 
 State = Literal["running", "idle", "paused"]
 
@@ -75,12 +79,22 @@ class TaskRun:
     began: float = 0.0
     """Time when the last step began."""
 
+    worked: float = 0.0
+    """Seconds that the last step has worked, without its pauses, up to `working_since`."""
+
+    working_since: float = 0.0
+    """Time when the last step began, or when its last pause ends."""
+
     not_before: float = 0.0
     """Time when the pause ends that the last step cost."""
 
     def counts(self) -> tuple[int, int | None]:
         """Return how much is done, and how much is left (None if unknown)."""
         return self.task.progress() or (self.steps, None)
+
+    def seconds_worked(self, now: float) -> float:
+        """Return for how long the last step has worked, without its pauses."""
+        return self.worked + max(0.0, now - self.working_since)
 
     @property
     def state(self) -> State:
@@ -185,6 +199,17 @@ class Runner:
         if run.running is None:
             self._later(run, self._wait(run))
 
+    async def give_way(self, name: str) -> None:
+        """Pause within a long step. All coroutines of the step share one pause."""
+        run, now = self._runs[name], self._clock.seconds()
+        if run.running is None:
+            return
+        if now - run.working_since >= SLICE_S:
+            # Changes of the ring wait for steps in progress, so each long step has to end.
+            self._set_pause(run, now, guaranteed_share(now - run.began, self._restoring(run)))
+        if wait := self._wait(run):
+            await deferLater(self._clock, wait)  # type: ignore[arg-type]
+
     def stop(self) -> None:
         """Start no more steps, and cancel those that are in progress."""
         self._stopping = True
@@ -262,8 +287,7 @@ class Runner:
         left = run.task.due()
         if left is None or run.paused:
             return None
-        running = now - run.began if run.running is not None else 0.0
-        work = run.eta.left(left, running)
+        work = run.eta.left(left, run.seconds_worked(now) if run.running is not None else 0.0)
         if work is None:
             return None
         if run.hurried:
@@ -314,26 +338,32 @@ class Runner:
 
     async def _step(self, run: TaskRun) -> bool:
         """Do one step, measure it, and set the pause that it costs."""
-        began = run.began = self._clock.seconds()
+        began = run.began = run.working_since = self._clock.seconds()
+        run.worked = 0.0
         try:
             more = self._may_run(run.task) and await run.task.step()
         finally:
             run.steps += 1
         now, done = self._clock.seconds(), run.counts()[0]
         run.rate.add_count(now, done)
-        run.eta.add_step(now - began if more else 0.0, done)
+        run.eta.add_step(run.seconds_worked(now) if more else 0.0, done)
         if not run.task.is_restoring():
             run.restoring_since = None
             run.hurried = run.hurried and more
         elif run.restoring_since is None:
             run.restoring_since = began
         if more:
-            if self._node.is_crowded():
-                self._admission.queue_overflowed(now)
-            took, part, least = now - began, self._part(run), self._guaranteed(run, now)
-            pause = self._admission.pause(now, took, part, run.task.granted_share(), least)
-            run.not_before = now + pause
+            self._set_pause(run, now)
         return more
+
+    def _set_pause(self, run: TaskRun, now: float, least: float = 0.0) -> None:
+        """Set the pause for the work since the last one. The task's share is at least `least`."""
+        if self._node.is_crowded():
+            self._admission.queue_overflowed(now)
+        took, least = now - run.working_since, max(least, self._guaranteed(run, now))
+        pause = self._admission.pause(now, took, self._part(run), run.task.granted_share(), least)
+        run.worked = run.seconds_worked(now)
+        run.not_before = run.working_since = now + max(pause, self._wait(run))
 
     def _may_run(self, task: Task) -> bool:
         """Return False if a task has to wait until this node is a member.

@@ -19,6 +19,7 @@ class TaskRunner(Protocol):
     def wake(self, name: str) -> None: ...
     def is_hurried(self, name: str) -> bool: ...
     def seconds_left(self, name: str) -> float | None: ...
+    async def give_way(self, name: str) -> None: ...
 
 
 class Task(ABC):
@@ -74,6 +75,14 @@ class Task(ABC):
         """Have the next step begin soon, because there is something to do."""
         if self.runner is not None:
             self.runner.wake(self.name)
+
+    async def give_way(self) -> None:
+        """Make the pause that the running step has cost so far. Without clients there is none.
+
+        A step that cannot be short, such as the copy of a large file, calls this before each piece.
+        """
+        if self.runner is not None:
+            await self.runner.give_way(self.name)
 
     def is_hurried(self) -> bool:
         """Return True if an operator wants this task to end soon."""

@@ -77,7 +77,8 @@ class PeerApi:
         if origin is not None:
             self._me.note_origin(origin)
         kinds = {type(op) for op in ops}
-        request.foreground = all(kind.is_foreground for kind in kinds)
+        has_client = any(op.has_client() for op in ops)
+        request.foreground = has_client and all(kind.is_foreground for kind in kinds)
         why = self._why_not(origin, kinds)
         if why:
             refused = encode_error(NotReady(why))

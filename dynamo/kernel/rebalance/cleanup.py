@@ -345,7 +345,7 @@ class Cleanup(Task):
             except Corrupt:
                 return None
             merge = Merge(bucket_id, key, record, latest)
-            await deliver_record(view, view.replica(owner), merge)
+            await deliver_record(view, view.replica(owner), merge, self)
             self._sent += sum(version.size for version in record.versions)
             if not await self._holds(owner, bucket_id, key, record, latest):
                 return None

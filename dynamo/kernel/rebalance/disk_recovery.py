@@ -51,6 +51,7 @@ class DiskRecovery(Task):
     """The background task that recovers the data of this node's lost disk."""
 
     name = "refill"
+    busy_s = 0.001
     wakes_on = ("member_up", "ring")
 
     puller: PartitionPuller
@@ -70,6 +71,7 @@ class DiskRecovery(Task):
     def __attrs_post_init__(self) -> None:
         self.node_state.refill_watchers.append(self.restart)
         self.puller.state.seconds_left = self.seconds_left
+        self.puller.pace = self
 
     async def step(self) -> bool:
         puller = self.puller

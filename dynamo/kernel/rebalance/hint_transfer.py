@@ -20,7 +20,7 @@ from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRef
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import deliver_record, hand_over_record
+from dynamo.kernel.replica.transfer import Pace, deliver_record, hand_over_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
@@ -39,6 +39,9 @@ class HintTransfer:
 
     context: RepairContext
     clock: IReactorTime
+    pace: Pace | None = None
+    """Set by the task that runs this worker."""
+
     passed: int = 0
     """Hints whose records were sent."""
 
@@ -166,7 +169,7 @@ class HintTransfer:
         send = hand_over_record if goes else deliver_record
         for name in owners:
             if name in self._aim:
-                await send(view, view.replica(name), merge)
+                await send(view, view.replica(name), merge, self.pace)
         # The hints of a node that leaves are lost, so a future owner must have the record. One that
         # has come up during this pass does not have it yet.
         if goes and self._aim.union(self._told).isdisjoint(owners):

@@ -52,6 +52,7 @@ class OwnershipTransfer(Task):
 
     name = "transfer"
     idle_s = 1.0
+    busy_s = 0.001
     wakes_on = ("member_up", "member_down", "ring")
 
     puller: PartitionPuller
@@ -90,6 +91,7 @@ class OwnershipTransfer(Task):
 
     def __attrs_post_init__(self) -> None:
         self.puller.state.seconds_left = self.seconds_left
+        self.puller.pace = self.hint_transfer.pace = self
 
     async def step(self) -> bool:
         view = self.puller.context.view

@@ -1,4 +1,4 @@
-"""Copies partitions from other members to this node, at a bounded rate.
+"""Copies partitions from other members to this node, as fast as clients allow.
 
 This serves two tasks: `OwnershipTransfer` before the ring changes, and `DiskRecovery` after a disk
 was lost. The work is a list of pairs, each of a partition and a member that holds it
@@ -10,29 +10,32 @@ request carries many roots. What differs is pulled: the keys, then their records
 missing chunks. After one pass through the differences the pair is complete. Later writes need no
 second pass, because they reach this node like any write.
 
-A pause after each step bounds the rate. Members also say which share of their time background work
-may use, and the runner respects that. A member that failed is left alone for a while. Nothing is
-sent to other members, because anti-entropy does that.
+Only clients bound the rate: the runner pauses after each step, and between the chunks of a long
+one. Members also say which share of their time background work may use, and the runner respects
+that. A member that failed is left alone for a while. Nothing is sent to other members, because
+anti-entropy does that.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
+from math import inf
 from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredSemaphore
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import fetch_chunk, other_members
+from dynamo.kernel.replica.chunk_verification import read_each
+from dynamo.kernel.replica.transfer import Pace, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
-from dynamo.kernel.wire.peer_messages import TreeRoots
+from dynamo.kernel.wire.peer_messages import Pull, PullReply, TreeRoots
 from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_size
 
@@ -52,12 +55,11 @@ STEP_BYTES = 2 * 1024 * 1024
 """Data that a step should pull. Clients have to wait while its records are read, sent and
 stored."""
 
-CHUNKS_AT_ONCE = 4
-"""Chunks that are fetched at the same time, of up to 1 MiB each."""
+STEP_CHUNK_BYTES = 64 * 1024 * 1024
+"""Bytes in chunks that a step should pull. They may be more, because it pauses between them."""
 
-KEYS_PER_S = 2000
-BYTES_PER_S = 32 * 1024 * 1024
-"""The highest rate, in keys and in bytes."""
+CHUNKS_AT_ONCE = 8
+"""Chunks that are fetched at the same time, of up to 1 MiB each."""
 
 RETRY_S = 5.0
 """Seconds until a member that failed is asked again."""
@@ -70,6 +72,9 @@ LOGGED_BYTES, LOGGED_S = 1_000_000, 5.0
 
 GRANT_S = 10.0
 """Seconds for which the share that a member reported is valid."""
+
+GRANT_RENEWED_S = 1.0
+"""Seconds after which a member that sends only chunks is asked for its share again."""
 
 NO_ROOM = "The disk of this node is full, so it cannot copy the files that it lacks. Make room."
 
@@ -91,6 +96,9 @@ class PartitionPuller:
     record whose chunks no member has is given up after two tries, so that the ring can change. A
     node that lost its disk goes on asking for such a record."""
 
+    pace: Pace = attrs.field(init=False)
+    """Set by the task that runs this worker."""
+
     has_room: bool = True
     """False if the disk of this node was full when it last copied something."""
 
@@ -105,6 +113,9 @@ class PartitionPuller:
     """Time when a member, or a single pair, may be tried again."""
 
     _chunks: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(CHUNKS_AT_ONCE))
+    _chunk_bytes: int = 0
+    """Bytes in chunks that the present step has fetched."""
+
     _tried: set[Pair] = attrs.field(factory=set)
     """Pairs that had a pass in which some records could not be copied."""
 
@@ -123,18 +134,15 @@ class PartitionPuller:
         """
         if not self._queue and not await self._compare():
             return False
-        began, keys, size = self.clock.seconds(), self.state.keys, self.state.bytes
+        keys, size, self._chunk_bytes = self.state.keys, self.state.bytes, 0
         slices = [self._queue.popleft() for _ in range(min(self._at_once, len(self._queue)))]
         self._underway = slices
         await DeferredList([Deferred.fromCoroutine(self._pull(pull)) for pull in slices])
         self._underway = []
-        now = self.clock.seconds()
-        self.state.sample(now)
-        keys, size = self.state.keys - keys, self.state.bytes - size
-        self._learn(len(slices), max(keys / STEP_KEYS, size / STEP_BYTES))
-        owed = max(keys / KEYS_PER_S, size / BYTES_PER_S) - (now - began)
-        if owed > 0:
-            await deferLater(self.clock, owed)  # type: ignore[arg-type]
+        self.state.sample(self.clock.seconds())
+        keys, size = self.state.keys - keys, self.state.bytes - size - self._chunk_bytes
+        full = max(keys / STEP_KEYS, size / STEP_BYTES, self._chunk_bytes / STEP_CHUNK_BYTES)
+        self._learn(len(slices), full)
         return True
 
     def _learn(self, partitions: int, full: float) -> None:
@@ -295,7 +303,9 @@ class PartitionPuller:
                 self.context.trees.note_comparison((partition, peer, copies), True, "")
             elif here:
                 self._queue.append(
-                    PartitionPull(self.context, peer, copies, partition, puller=self)
+                    PartitionPull(
+                        self.context, peer, copies, partition, pace=self.pace, puller=self
+                    )
                 )
 
     async def _pull(self, pull: PartitionPull) -> None:
@@ -345,11 +355,29 @@ class PartitionPuller:
         self._held_until[peer] = self.clock.seconds() + RETRY_S
 
     async def fetch(self, digest: bytes, peer: str) -> int:
-        """Copy a chunk to this disk, from `peer` or any other member. Return its size in bytes."""
+        """Make sure that a chunk is intact on this disk. Return the bytes that were copied for it.
+
+        It comes from `peer` or any other member. Raises `MissingChunks` if none of them has it.
+        """
         return await self._chunks.run(self._fetch, digest, peer)
 
     async def _fetch(self, digest: bytes, peer: str) -> int:
         view = self.context.view
+        await self._renew_grant(peer)
+        await self.pace.give_way()
+        if not await read_each(view.replica(view.name), [digest]):
+            return 0
         data = await fetch_chunk(digest, [view.replica(peer), *other_members(view, peer)])
         await view.replica(view.name).write_chunk(digest, data)
+        self._chunk_bytes += len(data)
         return len(data)
+
+    async def _renew_grant(self, peer: str) -> None:
+        """Ask a member for its share, unless it has told it lately. A large file takes hours."""
+        told, share = self._grants.get(peer, (-inf, 1.0))
+        if self.clock.seconds() - told < GRANT_RENEWED_S:
+            return
+        self.limit_share(peer, share)  # The other chunks need not ask too.
+        with suppress(DynamoError):  # The chunks may still come from other members.
+            reply = await self.context.ask(peer, Pull(()), PullReply, "its share")
+            self.limit_share(peer, reply.share)

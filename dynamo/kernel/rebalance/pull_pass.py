@@ -13,7 +13,6 @@ import attrs
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair.partition_sync import PartitionSync
-from dynamo.kernel.replica.chunk_verification import read_each
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records import row_keys
@@ -22,10 +21,13 @@ from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire.peer_messages import Pull, PullReply
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import results_in_batches
 
 KEYS_AT_ONCE = 32
 """Keys in one request. Their records are also written in one job."""
+
+FILES_AT_ONCE = 8
+"""Files of one partition whose chunks are fetched side by side."""
 
 log = make_logger()
 
@@ -39,7 +41,7 @@ class Puller(Protocol):
         """Note which share of its time a member allows for background work, from 0 to 1."""
 
     async def fetch(self, digest: bytes, peer: str) -> int:
-        """Copy a chunk to this disk, from `peer` or any other member. Return its size in bytes."""
+        """Make sure that a chunk is intact on this disk. Return the bytes that were copied."""
 
 
 @attrs.define(eq=False)
@@ -143,23 +145,33 @@ class PartitionPull(PartitionSync):
         for outcome in outcomes:
             if isinstance(outcome, DynamoError) and not isinstance(outcome, MissingChunks):
                 raise outcome
-        for (bucket_id, key, record, latest), outcome in zip(found, outcomes, strict=True):
-            try:
-                if isinstance(outcome, Record):
-                    await self._fetch_chunks(outcome)
-                else:
-                    await self._fetch_chunks(record)
-                    await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
-            except MissingChunks as error:
-                self.failed += 1
-                log.warn("{key} could not be copied: {why}", key=repr(key[:80]), why=error)
+        with_chunks = [
+            (merging, outcome)
+            for merging, outcome in zip(found, outcomes, strict=True)
+            if not isinstance(outcome, Record) or outcome.chunk_lists()
+        ]
+        await results_in_batches((self._complete(*each) for each in with_chunks), FILES_AT_ONCE)
+
+    async def _complete(self, merging: Merging, outcome: Record | DynamoError) -> None:
+        """Fetch the chunks of a record. Merge it again if it was refused for the lack of them."""
+        bucket_id, key, record, latest = merging
+        records = self.context.records
+        try:
+            if isinstance(outcome, Record):
+                await self._fetch_chunks(outcome)
+            else:
+                await self._fetch_chunks(record)
+                await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
+        except MissingChunks as error:
+            self.failed += 1
+            log.warn("{key} could not be copied: {why}", key=repr(key[:80]), why=error)
 
     async def _fetch_chunks(self, record: Record) -> None:
         """Fetch a record's chunks that are missing or corrupt here. The source may drop its own.
 
         Raises `MissingChunks` if no member has them.
         """
-        view, digests = self.context.view, sorted(record.chunk_digests())
-        for i in range(0, len(digests), 1000):
-            lacking = await read_each(view.replica(view.name), digests[i : i + 1000])
-            self._count(sum(await all_results(self.puller.fetch(d, self.peer) for d in lacking)))
+        await results_in_batches(map(self._fetch_chunk, sorted(record.chunk_digests())))
+
+    async def _fetch_chunk(self, digest: bytes) -> None:
+        self._count(await self.puller.fetch(digest, self.peer))

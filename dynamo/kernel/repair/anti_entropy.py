@@ -74,6 +74,7 @@ class AntiEntropy(Task):
     """The background task that compares this node's partitions with their other owners."""
 
     name = "antientropy"
+    busy_s = 0.001
     wakes_on = ("member_up",)
 
     context: RepairContext
@@ -250,7 +251,7 @@ class AntiEntropy(Task):
             if same is None:
                 known.again = True
             elif not same:
-                self._found.append(PartitionSync(self.context, peer, copies, partition))
+                self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
         if known.again and not known.left:
             known.due, known.held_until = now, now + RETRY_S
 

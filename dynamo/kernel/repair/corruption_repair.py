@@ -246,7 +246,7 @@ class CorruptionRepair(Task):
         Return the members whose own copy is corrupt.
         """
         lost, me, hints = [], self.view.name, self.records.hints.counts
-        read = peer_messages.Read(bucket_id, key, True)
+        read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
             replies = await all_results([self._read(name, read) for name in names])
             for name, reply in zip(names, replies, strict=True):
@@ -283,7 +283,7 @@ class CorruptionRepair(Task):
             holders = other_members(self.view, self.view.name)
             here = self.view.replica(self.view.name)
             await send_missing_chunks(
-                here, error.digests, lambda digest: fetch_chunk(digest, holders)
+                here, error.digests, lambda digest: fetch_chunk(digest, holders), pace=self
             )
             await self._rows.mend(bucket_id, key, record, latest=latest)
 

@@ -284,6 +284,7 @@ class HintedHandoff(Task):
             chunks[done:],
             lambda digest: fetch_chunk(digest, holders),
             bytes_max=BATCH_BYTES,
+            pace=self,
         )
         if done < len(chunks):
             _note_progress(self._sent, row, record.context, done)
@@ -322,7 +323,7 @@ class HintedHandoff(Task):
         coming = view.second_ring if layout.stage == "coming" else view.ring
         if row not in self._confirmed:
             await self._send_piece(replica, row, merge.record)
-        known = await deliver_record(view, replica, merge)
+        known = await deliver_record(view, replica, merge, self)
         if merge.record.context and not known:
             raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
         await self._confirm_piece(replica, row, merge)
@@ -334,7 +335,7 @@ class HintedHandoff(Task):
         away = []
         for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
             if owner == view.name or view.is_healthy(owner):
-                await hand_over_record(view, view.replica(owner), merge)
+                await hand_over_record(view, view.replica(owner), merge, self)
             else:
                 away.append(owner)
         if away:
@@ -356,7 +357,7 @@ class HintedHandoff(Task):
     async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
         """Store a record on all owners of its key, or a hint for each owner that is down."""
         copies = self.records.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
-        await deliver_to_owners(self.view, copies, merge)
+        await deliver_to_owners(self.view, copies, merge, self)
 
     def _merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)

@@ -18,7 +18,7 @@ from twisted.internet.defer import DeferredSemaphore
 from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.replica.transfer import deliver_record
+from dynamo.kernel.replica.transfer import Pace, deliver_record
 from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
@@ -43,7 +43,7 @@ from dynamo.runtime.outcomes import all_outcomes
 LEAVES_AT_ONCE = 16
 KEYS_AT_ONCE = 64
 MENDING_MAX = 8
-"""Keys that are repaired at the same time. Each may need a chunk of 1 MiB in memory."""
+"""Keys that are repaired at the same time. Each may need a few chunks of 1 MiB in memory."""
 
 SETTLE_S = 1.0
 """Seconds until keys that differed are compared again."""
@@ -127,6 +127,7 @@ class PartitionSync:
     ready_at: float = 0.0
     """Time when the next step may begin. `now` is read from the same clock."""
 
+    pace: Pace = attrs.field(kw_only=True)
     leaves_at_once: int = LEAVES_AT_ONCE
     confirmed: int = 0
     """Keys that still differed when they were compared again."""
@@ -266,16 +267,16 @@ class PartitionSync:
         self.confirmed += 1
         # Records without their bytes are enough to see whether the peer has anything new.
         if not mine.merge(theirs, latest=latest).has_same_versions(mine):
-            full = await peer.call(Read(bucket_id, key, True))
+            full = await peer.call(Read(bucket_id, key, True, is_background=True))
             if not isinstance(full, ReadReply) or _is_short(full.record):
                 raise PeerBroke(self.peer, "did not answer with a whole record")
             pulled = Merge(bucket_id, key, full.record, latest)
-            await deliver_record(view, view.replica(view.name), pulled)
+            await deliver_record(view, view.replica(view.name), pulled, self.pace)
             mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
         if not mine.has_same_versions(theirs):
             await records.load([(bucket_id, key)])
             mine = records.read_owned_and_held(bucket_id, key)[0]
-            await deliver_record(view, peer, Merge(bucket_id, key, mine, latest))
+            await deliver_record(view, peer, Merge(bucket_id, key, mine, latest), self.pace)
         self.context.counters.repaired += 1
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any
 
 import attrs
@@ -25,6 +26,9 @@ LOOK_S = 15.0
 SECONDS_MAX = 3600.0
 """The longest time for which one request can keep chunks."""
 
+UPLOADING_S = 0.5
+"""Seconds after its last chunk for which an upload counts as under way."""
+
 CHUNKS_AT_ONCE = 1000
 """Chunks that are looked for between two commits. A large file has hundreds of thousands."""
 
@@ -36,9 +40,19 @@ class ChunkKeeper:
     records: RecordStore
     clock: IReactorTime
     _timer: IDelayedCall | None = None
+    _uploaded_at: float = -inf
 
     def __attrs_post_init__(self) -> None:
         self.records.kept_watchers.append(self._look_later)
+        self.records.uses.upload_watchers.append(self._note_upload)
+
+    def is_streaming(self) -> bool:
+        """Return True if a client uploads or downloads chunks of this node."""
+        is_uploading = 0 <= self.clock.seconds() - self._uploaded_at < UPLOADING_S
+        return is_uploading or self.records.uses.has_readers
+
+    def _note_upload(self) -> None:
+        self._uploaded_at = self.clock.seconds()
 
     def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request that other nodes may send."""

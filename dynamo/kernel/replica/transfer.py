@@ -1,10 +1,15 @@
-"""Functions that bring records and chunks to the nodes that lack them."""
+"""Functions that bring records and chunks to the nodes that lack them.
+
+Background work hands in its task as `pace`. Several chunks then travel at once, with the pauses
+between them that clients need.
+"""
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 from twisted.internet.interfaces import IReactorTime
@@ -16,15 +21,26 @@ from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerRequest
+from dynamo.runtime.outcomes import all_results
 
 ASK_MAX = 1000
 """Chunks that one request asks about."""
+
+SENT_AT_ONCE = 4
+"""Chunks of one file that background work reads, sends and syncs at the same time."""
 
 TELL_TRIES, TELL_AGAIN_S = 60, 5.0
 """Tries to tell a node something that nobody waits for, and the seconds between them."""
 
 T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
+
+
+class Pace(Protocol):
+    """The `dynamo.kernel.background.task.Task` that copies something."""
+
+    async def give_way(self) -> None:
+        """Make the pause that the work has cost so far."""
 
 
 def tell_until_heard(
@@ -59,59 +75,83 @@ async def send_missing_chunks(
     upload: bytes = b"",
     *,
     bytes_max: float = math.inf,
+    pace: Pace | None = None,
 ) -> int:
-    """Send `target` those of the chunks that it lacks, one after another.
+    """Send `target` those of the chunks that it lacks.
 
     `source(digest)` returns a chunk's bytes. If `upload` is given, the target keeps all of the
     chunks until the upload ends. This stops when it has sent `bytes_max` bytes. Return how many of
     the `digests` the target has now, from the first one on. Errors of the target and of the source
     are raised.
     """
-    sent = 0
+    sent, lacking = 0, deque[bytes]()
+
+    async def send() -> None:
+        nonlocal sent
+        try:
+            while lacking and sent < bytes_max:
+                digest = lacking.popleft()
+                if pace is not None:
+                    await pace.give_way()
+                data = await source(digest)
+                sent += len(data)
+                await target.write_chunk(digest, data, upload)
+        except Exception:
+            lacking.clear()  # The other senders end too.
+            raise
+
     for at in range(0, len(digests), ASK_MAX):
         some = tuple(digests[at : at + ASK_MAX])
         reply = await target.call(peer_messages.ChunksMissing(some, upload))
         assert isinstance(reply, peer_messages.ChunksReply)
-        for digest in dict.fromkeys(reply.digests):  # Equal pieces of a file are the same chunk.
-            if sent >= bytes_max:
-                return at + some.index(digest)
-            data = await source(digest)
-            await target.write_chunk(digest, data, upload)
-            sent += len(data)
+        lacking.extend(dict.fromkeys(reply.digests))  # Equal pieces of a file are the same chunk.
+        await all_results(send() for _ in range(1 if pace is None else SENT_AT_ONCE))
+        if lacking:
+            return at + some.index(lacking[0])
     return len(digests)
 
 
-async def deliver_record(view: ClusterView, target: Replica, merge: peer_messages.Merge) -> Context:
+async def deliver_record(
+    view: ClusterView, target: Replica, merge: peer_messages.Merge, pace: Pace | None = None
+) -> Context:
     """Make `target` merge a record, and first send it the chunks that it lacks.
 
     Return what `target` knows of the key now. That is nothing if it knows that the bucket was
     deleted. Raises the errors of the target, or `MissingChunks` if no member has the chunks.
     """
-    reply = await with_chunks(view, target, lambda: target.call(merge))
+    if pace is not None:
+        merge = msgspec.structs.replace(merge, is_background=True)
+    reply = await with_chunks(view, target, lambda: target.call(merge), pace)
     assert isinstance(reply, peer_messages.MergeReply)
     return reply.context
 
 
-async def hand_over_record(view: ClusterView, target: Replica, merge: peer_messages.Merge) -> None:
+async def hand_over_record(
+    view: ClusterView, target: Replica, merge: peer_messages.Merge, pace: Pace | None = None
+) -> None:
     """Deliver a record, and return when this node may free its chunks as far as `target` goes."""
-    await deliver_record(view, target, merge)
+    await deliver_record(view, target, merge, pace)
     digests = sorted(merge.record.chunk_digests())
     await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
 
 
-async def with_chunks(view: ClusterView, target: Replica, store: Callable[[], Awaitable[T]]) -> T:
+async def with_chunks(
+    view: ClusterView, target: Replica, store: Callable[[], Awaitable[T]], pace: Pace | None = None
+) -> T:
     """Return the result of `store`. If `target` lacks chunks for it, bring them and try again."""
     try:
         return await store()
     except MissingChunks as error:
         holders = [view.replica(view.name), *other_members(view, target.name)]
         await send_missing_chunks(
-            target, error.digests, lambda digest: fetch_chunk(digest, holders)
+            target, error.digests, lambda digest: fetch_chunk(digest, holders), pace=pace
         )
     return await store()
 
 
-async def deliver_to_owners(view: ClusterView, copies: int, merge: peer_messages.Merge) -> None:
+async def deliver_to_owners(
+    view: ClusterView, copies: int, merge: peer_messages.Merge, pace: Pace | None = None
+) -> None:
     """Store a record on all owners of its key in both rings. `copies` is their number in each.
 
     For an owner that is down, this node keeps the record with a hint. Raises the errors of the
@@ -124,10 +164,10 @@ async def deliver_to_owners(view: ClusterView, copies: int, merge: peer_messages
             owners |= dict.fromkeys(ring.owners(partition, copies))
     for owner in owners:
         if owner == view.name or view.is_healthy(owner):
-            await hand_over_record(view, view.replica(owner), merge)
+            await hand_over_record(view, view.replica(owner), merge, pace)
         elif merge.record.has_history():
             hinted = msgspec.structs.replace(merge, hint_for=owner)
-            await deliver_record(view, view.replica(view.name), hinted)
+            await deliver_record(view, view.replica(view.name), hinted, pace)
 
 
 def other_members(view: ClusterView, target: str) -> list[Replica]:

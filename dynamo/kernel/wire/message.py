@@ -65,6 +65,10 @@ class PeerRequest(PeerMessage, frozen=True):
     is_idempotent: ClassVar[bool] = True
     """False if it must not be sent again after a lost connection. It then needs its own lane."""
 
+    def has_client(self) -> bool:
+        """Return True if a client waits for this very request."""
+        return self.is_foreground
+
 
 class PeerReply(PeerMessage, frozen=True):
     """The reply to a `PeerRequest`."""

@@ -38,12 +38,17 @@ class Read(PeerRequest, frozen=True, tag=1):
     """True if a write will replace what is read. A corrupt record that no node can repair then
     fails no request, and the reply has what was merged into it since."""
 
+    is_background: bool = False
+    """True if background work sends this, so that its latency is not taken for a client's."""
+
+    def has_client(self) -> bool:
+        return not self.is_background
+
 
 class Merge(PeerRequest, frozen=True, tag=2):
     """Merge `record` into the peer's copy."""
 
     lane = WRITES
-    # No client waits for a hinted handoff. It counts all the same, because it uses the same disk.
     is_foreground = needs_same_ring = is_fenced = True
 
     bucket_id: bytes
@@ -54,6 +59,12 @@ class Merge(PeerRequest, frozen=True, tag=2):
 
     hint_for: str = ""
     """The owner for which the peer is a fallback. The copy is then stored with a hint."""
+
+    is_background: bool = False
+    """Same meaning as in `Read`."""
+
+    def has_client(self) -> bool:
+        return not self.is_background
 
     def payload_bytes(self) -> int:
         return len(self.key) + size_of(self.record)
@@ -123,6 +134,17 @@ class Scan(PeerRequest, frozen=True, tag=4):
     marks_corrupt: bool = False
     """List keys with a corrupt record in `ScanReply.corrupt`. Otherwise such a record fails the
     request."""
+
+    page: int = 0
+    """If this is not 0, the keys are for a listing that needs so many files and folders. The peer
+    then leaves out what it probably does not need (`dynamo.kernel.replica.scanning`), and `limit`
+    counts only the files that it would list. Releases before 0.4.0 ignore this."""
+
+    delimiter: bytes = b""
+    """Ends the name of a folder in that listing."""
+
+    all_versions: bool = False
+    """True if that listing shows old versions and delete markers too."""
 
 
 class BucketRead(PeerRequest, frozen=True, tag=5):
@@ -354,6 +376,10 @@ class ScanReply(PeerReply, frozen=True, tag=4):
 
     corrupt: tuple[bytes, ...] = ()
     """The keys whose record is corrupt on the peer. Their entries are empty."""
+
+    gaps: tuple[tuple[int, int], ...] = ()
+    """The index of an entry, and the length of a prefix of its key, in order. The peer has left out
+    the further keys with this prefix, if there are any."""
 
 
 class BucketsReply(PeerReply, frozen=True, tag=5):

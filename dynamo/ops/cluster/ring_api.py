@@ -24,7 +24,6 @@ from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
-from dynamo.kernel.rebalance.partition_pull import BYTES_PER_S, KEYS_PER_S
 from dynamo.kernel.ring.layout.change_plan import (
     HERE,
     ChangePlan,
@@ -42,6 +41,9 @@ from dynamo.kernel.ring.ring import RingMember
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_count, read_query
 from dynamo.runtime.worker_threads import Run
+
+ASSUMED_RATES = Rates(2000, 32 * 1024 * 1024)
+"""Keys and bytes a second that a plan expects of a member while no data is moving."""
 
 CHANGES: tuple[Kind, ...] = ("join", "leave", "remove", "weight", "zone")
 MOVES_LISTED = 1000
@@ -386,14 +388,14 @@ def _held(members: Iterable[MemberStatus]) -> dict[str, Held]:
 def _rates(underway: RingChangeStatus) -> Rates:
     """Return the rate at which one member receives data.
 
-    It is measured on transfers in progress. If there are none, assume the default rates.
+    It is measured on transfers in progress. If there are none, it is `ASSUMED_RATES`.
     """
     taking: dict[str, float] = {}
     for transfer in underway.transfers:
         before = taking.get(transfer.target, 0.0)
         taking[transfer.target] = before + transfer.bytes_per_second
     measured = sum(taking.values()) / len(taking) if taking else 0.0
-    return Rates(inf, measured) if measured > 0 else Rates(KEYS_PER_S, BYTES_PER_S)
+    return Rates(inf, measured) if measured > 0 else ASSUMED_RATES
 
 
 def _plan_json(made: ChangePlan, why: str | None) -> _Plan:

@@ -11,7 +11,6 @@ from dynamo.features.conditions.messages import TakeOver
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.rebalance import partition_pull
 from dynamo.kernel.rebalance.partition_pull import LOST_RETRY_S, ROUND_MAX
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire import peer_messages
@@ -71,17 +70,14 @@ def test_all_records_and_chunks_come_back_in_batches() -> None:
     assert node.node_state.has_all_data
 
 
-def test_the_rate_of_recovery_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partition_pull, "KEYS_PER_S", 50)
+def test_a_recovery_counts_as_restoring_until_it_has_ended() -> None:
     cluster = TestCluster(3)
     for i in range(300):
         cluster.put("n1", f"k{i}")
     cluster.pass_time(2)
     (node,) = wiped(cluster, "n1")
-    began = cluster.clock.seconds()
     assert node.disk_recovery.is_restoring()
     assert refill(cluster, node)
-    assert cluster.clock.seconds() - began >= 300 / 50
     assert (node.disk_recovery.is_restoring(), node.disk_recovery.progress()) == (False, (0, 0))
 
 

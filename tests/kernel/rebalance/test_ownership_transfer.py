@@ -443,15 +443,12 @@ def test_a_node_that_gains_nothing_reports_this_at_once() -> None:
     assert cluster.nodes["n4"].view.layouts.said == []
 
 
-def test_the_rate_of_copying_is_limited_and_transfers_are_shown(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(partition_pull, "KEYS_PER_S", 50)
+def test_transfers_in_progress_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pull_pass, "KEYS_AT_ONCE", 2)
     cluster = cluster_of(3, 4, partitions=8)
     fill(cluster)
     cluster.change("n1", "n2", "n3", "n4")
-    node, began = cluster.nodes["n4"], cluster.clock.seconds()
+    node = cluster.nodes["n4"]
     count(cluster)
     shown: list[list[object]] = []
     while cluster.run(node.transfer.step()):
@@ -461,8 +458,6 @@ def test_the_rate_of_copying_is_limited_and_transfers_are_shown(
             assert one.target == "n4"
             assert one.source in ("n1", "n2", "n3")
             assert one.bytes_per_second >= 0
-    keys = node.transfer.puller.state.keys
-    assert cluster.clock.seconds() - began >= keys / 50
     assert any(shown)
     assert all(len(some) <= 32 for some in shown)
     assert node.transfer.transfers(cluster.clock.seconds()) == []

@@ -20,7 +20,7 @@ The number of kept chunks is limited, so that slow clients cannot fill the disk.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import attrs
 
@@ -60,6 +60,9 @@ class ChunkUses:
     """Chunks that the scrub has found without a reference, and since when nobody has needed
     them."""
 
+    upload_watchers: list[Callable[[], None]] = attrs.field(factory=list)
+    """Called for each chunk of a client's upload."""
+
     _readers: dict[str, ChunkReader] = attrs.field(factory=dict)
     _read: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
@@ -85,6 +88,11 @@ class ChunkUses:
     def may_expire(self) -> bool:
         """Return True if `expire` has something to look at."""
         return bool(self._readers or self._kept)
+
+    @property
+    def has_readers(self) -> bool:
+        """Return True if a download is under way."""
+        return bool(self._readers)
 
     @property
     def keeps_for_uploads(self) -> bool:
@@ -139,6 +147,8 @@ class ChunkUses:
         """
         self.renew_upload(upload)
         self.orphans.pop(digest, None)
+        for watcher in self.upload_watchers if upload else ():
+            watcher()
         uploads = self._uploads.setdefault(digest, {})
         if upload not in uploads:
             uploads[upload] = None
