@@ -20,8 +20,9 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.replica.local import SCAN_BYTES, Handler
+from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.scanning import SCAN_BYTES
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.record_store import RecordStore

@@ -153,6 +153,8 @@ class Lifecycle(Task):
             if count == STEP_RECORDS:
                 return files, list(uploads), True
             found.after, name = raw, raw.decode()
+            if raw in corrupt:
+                self.records.request_repair(bucket_id, raw)
             upload = upload_of(name) if "\0" in name else None
             if upload is not None:
                 # A corrupt record is enough. If all copies are, nobody else ends the upload.

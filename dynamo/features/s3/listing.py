@@ -13,7 +13,7 @@ from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import Name, element, xml_answer
+from dynamo.features.s3.xml import Name, element, text, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
@@ -146,6 +146,8 @@ def group_elements(groups: Iterable[str], encode: Encoder) -> list[str]:
 
 def checksum_kinds(meta: Mapping[str, str]) -> str:
     """Return the elements that name the algorithms of an object's checksums."""
+    if not meta:
+        return ""
     checksums = {k: v for k, v in meta.items() if k.startswith(CHECKSUM_MARK)}
     return "".join(
         f"<ChecksumAlgorithm>{mark.removeprefix(CHECKSUM_MARK).upper()}</ChecksumAlgorithm>"
@@ -156,7 +158,7 @@ def checksum_kinds(meta: Mapping[str, str]) -> str:
 
 def _entry(listed: ListEntry, name: str, owner: str) -> str:
     return (
-        f"<Contents>{element('Key', name)}"
+        f"<Contents><Key>{text(name)}</Key>"
         f"<LastModified>{timestamp(listed.modified_ms)}</LastModified>"
         f"<ETag>&quot;{etag_of(listed.etag)}&quot;</ETag>{checksum_kinds(listed.meta)}<Size>{listed.size}</Size>"
         f"<StorageClass>STANDARD</StorageClass>{owner}</Contents>"

@@ -17,6 +17,9 @@ NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 _UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """Matches characters that XML 1.0 cannot contain."""
 
+_NOT_PLAIN = re.compile("[^ -%'-;=?-\ud7ff]")
+"""Matches at least all characters that `text` changes."""
+
 MARKS_MAX = 50_000
 """Tags and attributes that a request's XML may have. Each costs more time than its bytes. This is
 enough to delete 1000 objects."""
@@ -42,8 +45,11 @@ def text(value: object) -> str:
     """
     if isinstance(value, bool):
         return "true" if value else "false"
+    said = str(value)
+    if not _NOT_PLAIN.search(said):  # This is the usual case, and a listing has thousands of texts.
+        return said
     # A parser would read a bare carriage return as a line feed.
-    said = escape(str(value), {"\r": "&#13;"})
+    said = escape(said, {"\r": "&#13;"})
     return _UNFIT.sub(_reference if isinstance(value, Name) else "?", said)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.features.versioning.reader import NEWEST, VersionScan
 from dynamo.features.versioning.rules.file_versions import (
@@ -13,11 +14,12 @@ from dynamo.features.versioning.rules.file_versions import (
     null_place,
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery, group_of
+from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.model.folders import group_of
 from dynamo.kernel.model.formats.versions import NULL, make_id, record_key, stamp_of
 from dynamo.kernel.model.record import Version
 
@@ -77,7 +79,7 @@ async def list_file_versions(
         resumed = _Resumed(key.encode() + AFTER_COMPANIONS if key else b"")
         if version_id and key.startswith(prefix):
             resumed = await _resume(replicas, found.bucket_id, quorum, key, version_id, latest)
-        first = query.first_scan(found.bucket_id, resumed.after, quorum)
+        first = replace(query.first_scan(found.bucket_id, resumed.after, quorum), all_versions=True)
         return await replicas.scanner.scan(quorum, first, collect)
 
 

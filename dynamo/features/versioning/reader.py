@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import NULL, record_key, version_id_of
+from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, record_key, version_id_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 
@@ -50,6 +50,9 @@ class VersionScan:
                 self._ready.extend(self._order.finish())
             else:
                 self._ready.extend(self._order.add(found[0].decode(), found[1]))
+                file, _, companion = found[0].partition(b"\0")
+                if companion[:1] > VERSION_MARK:  # No version follows, but maybe many parts.
+                    self._records.skip(file + b"\0")
         return self._ready.popleft() if self._ready else None
 
     def skip(self, group: str) -> None:

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import ListEntry, Page
-from dynamo.kernel.coordinator.scans import FETCH, FETCH_GROUPED
+from dynamo.kernel.model.folders import AFTER_ALL, group_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Scan
@@ -24,9 +24,21 @@ class PageQuery(NamedTuple):
     limit: int
 
     def first_scan(self, bucket_id: bytes, after: bytes, quorum: QuorumOptions) -> Scan:
-        """Return the request for the first records behind the key `after`."""
-        fetched = FETCH_GROUPED if self.delimiter else FETCH
-        return Scan(bucket_id, after, self.prefix.encode(), fetched, quorum.strict)
+        """Return the request for the records of this page, which lie behind the key `after`."""
+        prefix, delimiter, start_after, limit = self
+        if start_after and group_of(start_after, prefix, delimiter) == start_after:
+            after = start_after.encode() + AFTER_ALL  # This folder was on the last page.
+        needed = limit + 1  # One more tells if this is the last page.
+        page = 0 if "\0" in prefix else needed
+        return Scan(
+            bucket_id,
+            after,
+            prefix.encode(),
+            needed,
+            quorum.strict,
+            page=page,
+            delimiter=delimiter.encode(),
+        )
 
 
 class RecordScan(Protocol):
@@ -44,7 +56,7 @@ async def collect_page(records: RecordScan, query: PageQuery) -> Page:
 
     Companions of files, which have a NUL in their key, are left out unless the prefix has one.
     """
-    prefix, delimiter, start_after, limit = query
+    prefix, delimiter, _, limit = query
     hidden = "\0" in prefix
     objects: list[ListEntry] = []
     prefixes: list[str] = []
@@ -58,9 +70,6 @@ async def collect_page(records: RecordScan, query: PageQuery) -> Page:
         if not live:
             continue
         group = group_of(key, prefix, delimiter)
-        if group and group == start_after:
-            records.skip(group.encode())
-            continue
         if len(objects) + len(prefixes) >= limit:
             return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last)
         if group:
@@ -85,11 +94,3 @@ async def collect_page(records: RecordScan, query: PageQuery) -> Page:
             )
             last = key
     return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=None)
-
-
-def group_of(key: str, prefix: str, delimiter: str) -> str:
-    """Return the common prefix that a key is listed under, "" if the key itself is listed."""
-    if not delimiter:
-        return ""
-    end = key.find(delimiter, len(prefix))
-    return key[: end + len(delimiter)] if end >= 0 else ""

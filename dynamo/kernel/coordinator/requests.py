@@ -100,8 +100,7 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     """Id of the version that was read in a bucket that keeps all versions, "" elsewhere."""
 
 
-@attrs.frozen(kw_only=True)
-class ListEntry:
+class ListEntry(msgspec.Struct, frozen=True, kw_only=True):
     """A file in a listing."""
 
     key: str
@@ -110,7 +109,7 @@ class ListEntry:
     modified_ms: int
     """Wall-clock time of the write, in milliseconds since 1970."""
     content_type: str = ""
-    meta: Mapping[str, str] = attrs.field(factory=dict)
+    meta: Mapping[str, str] = {}
     """The metadata of the file, as in `Version.meta`."""
     versions: int = 1
     """The number of siblings. The other fields describe the newest one."""

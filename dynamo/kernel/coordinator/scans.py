@@ -7,6 +7,10 @@ A page has every file that was written before the page was requested and not del
 nodes go down or come back meanwhile. For that, a node that still waits for hints counts only
 together with the nodes that keep them.
 
+For a listing, each node leaves gaps behind the first file of a folder that it knows
+(`dynamo.kernel.replica.scanning`). If the merge confirms the file, the folder is listed and the
+gaps are skipped. If not, they are fetched. So no key is merged before each node has told its copy.
+
 If the record of a key is corrupt on a node, the key is read from its other owners. If they cannot
 tell either, the page shows the key as unreadable, because there may be a file.
 """
@@ -28,14 +32,17 @@ from dynamo.errors import DynamoError, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.folders import AFTER_ALL
 from dynamo.kernel.model.record import EMPTY, UNREADABLE, Record
 from dynamo.kernel.ring.preference_list import covering_nodes
 from dynamo.kernel.wire import peer_messages
 
 FETCH = 128
-"""Keys fetched from a node at a time, and merged here without a pause for other requests."""
-FETCH_GROUPED = 100
-"""Keys fetched at a time if the listing has a delimiter."""
+"""Keys fetched from a node at a time, after the first request."""
+SPARE = 1.25
+"""A node is first asked for so many times the files of a page that it has on average."""
+MERGED_AT_ONCE = 1024
+"""Keys times nodes that are merged without a pause for other requests."""
 PATIENCE_S = 2.0
 """Seconds that a node may take for one fetch before the listing goes on without it."""
 READS_AT_ONCE = 32
@@ -45,10 +52,6 @@ RETRY_S = 0.1
 """Seconds between two tries if too few nodes can take part."""
 RETRY_FOR_S = 1.0
 """Seconds after which a listing gives up if too few nodes can take part."""
-
-
-AFTER_ALL = b"\xff"
-"""A byte that UTF-8 never uses. A prefix followed by it sorts after all keys with the prefix."""
 
 T = TypeVar("T")
 
@@ -75,7 +78,11 @@ class Scanner:
         `first` asks for the first keys. If a node fails, all begins again with other nodes. If too
         few owners can read a key, its record is `UNREADABLE`. Raises `QuorumNotMet`.
         """
-        first = msgspec.structs.replace(first, marks_corrupt=True)
+        limit = first.limit
+        if limit > FETCH:
+            share = quorum.listed / max(len(self.view.ring.members), 1)
+            limit = min(limit, max(FETCH, int(limit * share * SPARE)))
+        first = msgspec.structs.replace(first, limit=limit, marks_corrupt=True)
         briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, PATIENCE_S))
 
         def read(key: bytes) -> Coroutine[Any, Any, Record]:
@@ -99,7 +106,7 @@ class Scanner:
             beside = tuple(sorted(hint_holders - avoided - set(nodes)))
             scans = self._scans(quorum, nodes, beside, first)
             try:
-                return await use(MergedScan(scans, quorum.keeps_latest, read))
+                return await use(MergedScan(self.clock, scans, quorum.keeps_latest, read))
             except _NodeUnusable as failed:
                 avoided.add(failed.node)
             except _Awaits as waits:
@@ -178,7 +185,7 @@ class Scanner:
                 self.clock,
                 node,
                 None if node in beside else frozenset((*nodes, *beside)),
-                plain if number else first,
+                deque([(plain if number else first, deque())]),
                 min(quorum.timeout, PATIENCE_S),
             )
             for number, node in enumerate((*nodes, *beside))
@@ -200,6 +207,9 @@ class _Awaits(Exception):
     names: frozenset[str]
 
 
+Entries = deque[tuple[bytes, Record]]
+
+
 @attrs.define(eq=False)
 class NodeScan:
     """The keys of one node in order, fetched as they are needed."""
@@ -209,18 +219,18 @@ class NodeScan:
     node: str
     nodes: frozenset[str] | None
     """All nodes that the listing asks. None if this one is asked only for its hinted records."""
-    _next: peer_messages.Scan
+    _unfetched: deque[tuple[peer_messages.Scan, Entries]]
+    """What follows `entries`: requests that were not sent yet, each with the keys behind it."""
     _timeout: float
-    _done: bool = False
     _begun: bool = False
-    entries: deque[tuple[bytes, Record]] = attrs.field(factory=deque)
+    entries: Entries = attrs.field(factory=deque)
     corrupt: set[bytes] = attrs.field(factory=set)
     """The fetched keys whose records are corrupt on the node."""
 
     @property
     def needs_fetch(self) -> bool:
         """Return True if the node's next key is not known yet."""
-        return not self.entries and not self._done
+        return not self.entries and bool(self._unfetched)
 
     def has_next(self, key: bytes) -> bool:
         """Return True if this is the node's next key."""
@@ -235,7 +245,8 @@ class NodeScan:
         if self._begun:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
-        asked = self._view.replica(self.node).call(self._next)
+        op, behind = self._unfetched.popleft()
+        asked = self._view.replica(self.node).call(op)
         try:
             reply = await asked.addTimeout(self._timeout, self._clock)
         except (DynamoError, TimeoutError):
@@ -244,30 +255,53 @@ class NodeScan:
         lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if lacking:
             raise _Awaits(self.node, lacking)
-        self.entries.extend(reply.entries)
         self.corrupt.update(reply.corrupt)
-        self._done = reply.done
-        if reply.entries and not reply.done:
+        self._take(op, reply, behind)
+
+    def _take(
+        self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
+    ) -> None:
+        """Queue the entries of a reply, the requests for what it has left out, and `behind`."""
+        replace, entries = msgspec.structs.replace, reply.entries
+        unfetched: list[tuple[peer_messages.Scan, Entries]] = []
+        run, start, after = self.entries, 0, op.after
+        for index, length in reply.gaps:
+            run.extend(entries[start : index + 1])
+            key, run, start = entries[index][0], deque(), index + 1
+            unfetched.append(
+                (replace(op, after=key, prefix=key[:length], limit=FETCH, page=0), run)
+            )
+            after = key[:length] + AFTER_ALL
+        run.extend(entries[start:])
+        if reply.done:
+            run.extend(behind)
+        else:
             # A search for the newest version of a file begins with few records. If these versions
             # were deleted, many more may be, so fetch many at a time, and without contents.
-            limit = max(self._next.limit, FETCH_GROUPED)
-            self._next = msgspec.structs.replace(
-                self._next, after=reply.entries[-1][0], limit=limit, full=False
-            )
+            after = run[-1][0] if run else after
+            unfetched.append((replace(op, after=after, limit=FETCH, full=False), behind))
+        self._unfetched.extendleft(reversed(unfetched))
 
     def skip(self, group: bytes) -> None:
         """Skip all keys that begin with `group`, including those that were not fetched yet."""
-        while self.entries and self.entries[0][0].startswith(group):
-            self.entries.popleft()
-        if not self.entries and not self._done:
-            after = max(self._next.after, group + AFTER_ALL)
-            self._next = msgspec.structs.replace(self._next, after=after)
+        while True:
+            while self.entries and self.entries[0][0].startswith(group):
+                self.entries.popleft()
+            if not self.needs_fetch:
+                return
+            op, behind = self._unfetched.popleft()
+            if not op.prefix.startswith(group):
+                op = msgspec.structs.replace(op, after=max(op.after, group + AFTER_ALL))
+                self._unfetched.appendleft((op, behind))
+                return
+            self.entries = behind
 
 
 @attrs.define(eq=False)
 class MergedScan:
     """The scans of several nodes, merged key by key."""
 
+    clock: IReactorTime
     scans: list[NodeScan]
     latest: bool
     read: Callable[[bytes], Coroutine[Any, Any, Record]]
@@ -279,6 +313,9 @@ class MergedScan:
     _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
     """The last results of `read`, by key, and all its failures."""
 
+    _merged: int = 0
+    """The work since the last pause, in the unit of `MERGED_AT_ONCE`."""
+
     @property
     def nodes(self) -> tuple[str, ...]:
         """Return the names of the nodes that are asked."""
@@ -286,7 +323,12 @@ class MergedScan:
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its merged record, None at the end. Raises `QuorumNotMet`."""
-        await _fetch_all([scan for scan in self.scans if scan.needs_fetch])
+        self._merged += len(self.scans)
+        if self._merged > MERGED_AT_ONCE:
+            self._merged = 0
+            await deferLater(self.clock, 0)  # type: ignore[arg-type]
+        while unknown := [s for s in self.scans if not s.entries and s.needs_fetch]:
+            await _fetch_all(unknown)
         heads = [s.entries[0][0] for s in self.scans if s.entries]
         if not heads:
             return None
@@ -299,7 +341,8 @@ class MergedScan:
                 _, known = scan.entries.popleft()
                 if record is EMPTY:
                     record = known
-                elif not record.has_same_versions(known):  # `merge` also looks for contents.
+                # `merge` also looks for contents, and to compare whole records is quickest.
+                elif record != known and not record.has_same_versions(known):
                     record = record.merge(known, latest=self.latest)
                 is_corrupt = is_corrupt or key in scan.corrupt
         if is_corrupt:

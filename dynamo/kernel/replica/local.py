@@ -18,9 +18,9 @@ from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
 from dynamo.kernel.model.bucket import first_page
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.replica.chunk_verification import answer_verify
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.scanning import ScanResponder
 from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -31,10 +31,6 @@ from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
-
-SCAN_LIMIT = 2000
-SCAN_BYTES = 2 * 1024 * 1024
-"""A reply to a scan ends after so many keys, or so many bytes of keys and metadata."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -54,7 +50,7 @@ class LocalReplica:
         self.handlers: dict[type[PeerRequest], Handler] = {
             peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
-            peer_messages.Scan: self._scan_loaded,
+            peer_messages.Scan: ScanResponder(self._records, self._read_dependencies).answer,
             peer_messages.BucketRead: self._bucket_read,
             peer_messages.BucketMerge: self._bucket_merge,
             peer_messages.BucketList: self._bucket_list,
@@ -214,28 +210,6 @@ class LocalReplica:
         self._reserver.settle((op.bucket_id, op.key), outcome)
         return peer_messages.MergeReply(outcome.context)
 
-    def _scan_loaded(self, op: peer_messages.Scan) -> PeerReply | Deferred[PeerReply]:
-        start, limit = max(op.after, op.prefix), min(op.limit, SCAN_LIMIT)
-        return self._records.when_range_loaded(op.bucket_id, start, limit, partial(self._scan, op))
-
-    def _scan(self, op: peer_messages.Scan) -> PeerReply:
-        entries: list[tuple[bytes, Record]] = []
-        size = 0
-        limit = min(op.limit, SCAN_LIMIT)
-        if op.file:
-            awaits = self._read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
-        else:
-            awaits = self._read_dependencies.members_awaited_for_listing(op.bucket_id, op.strict)
-        corrupt: set[bytes] | None = set() if op.marks_corrupt else None
-        for key, record in self._records.scan(op.bucket_id, op.after, op.prefix, corrupt):
-            if op.file and key.partition(b"\0")[0] != op.prefix:
-                break
-            if len(entries) >= limit or size > SCAN_BYTES:
-                return _scanned(entries, False, awaits, corrupt)
-            entries.append((key, record if op.full else record.strip()))
-            size += len(key) + size_of(entries[-1][1])
-        return _scanned(entries, True, awaits, corrupt)
-
     def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
         return peer_messages.BucketsReply((self._buckets.stored(op.name),), stamp=self._hybrid.last)
 
@@ -284,16 +258,6 @@ class LocalReplica:
 def _refuse(op: PeerRequest) -> PeerReply:
     """Stand in for a handler that the node has not added yet."""
     raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
-
-
-def _scanned(
-    entries: list[tuple[bytes, Record]],
-    done: bool,
-    awaits: tuple[str, ...],
-    corrupt: set[bytes] | None,
-) -> PeerReply:
-    marked = tuple([key for key, _ in entries if key in corrupt]) if corrupt else ()
-    return peer_messages.ScanReply(tuple(entries), done, awaits, marked)
 
 
 def _fault(failure: Failure) -> PeerReply:

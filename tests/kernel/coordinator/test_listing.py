@@ -12,11 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.errors import NotReady, QuorumNotMet, StorageFault
-from dynamo.kernel.coordinator import listing, scans
+from dynamo.kernel.coordinator import scans
 from dynamo.kernel.coordinator.requests import Page, RequestOptions
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.versions import VERSIONING, record_key
 from dynamo.kernel.model.record import Record, Version, make_draft
+from dynamo.kernel.replica import scanning
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.wire import peer_messages
 from tests.support.cluster import TestCluster
@@ -291,9 +292,7 @@ def test_a_latest_bucket_lists_what_a_read_finds() -> None:
 
 def test_a_listing_can_fetch_several_times_from_each_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each scan continues where it was, also after a group of keys that was skipped."""
-    monkeypatch.setattr(listing, "FETCH", 3)
-    monkeypatch.setattr(listing, "FETCH_GROUPED", 2)
-    monkeypatch.setattr(scans, "FETCH_GROUPED", 2)
+    monkeypatch.setattr(scanning, "SCAN_LIMIT", 3)
     cluster = TestCluster(5, seed=5)
     keys = [f"{cluster.rng.choice('abc')}/{i:02d}" for i in range(40)]
     there = fill(cluster, keys, keys[::5])

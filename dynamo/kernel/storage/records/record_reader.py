@@ -142,14 +142,6 @@ class RecordReader:
             return EMPTY
         return self.read(bucket_id, key, whole=False)
 
-    def when_range_loaded(
-        self, bucket_id: bytes, after: bytes, limit: int, answer: Callable[[], T]
-    ) -> T | Deferred[T]:
-        """Call `answer`, which scans up to `limit` keys after `after`, as soon as that is quick."""
-        if self.preloader.is_needed:
-            return self.load_range(bucket_id, after, limit).addCallback(lambda _: answer())
-        return answer()
-
     def begin_read(self, bucket_id: bytes, key: bytes) -> BegunRead | None:
         """Read the record of a file, and let a fast disk read its body while the node goes on.
 
@@ -273,8 +265,9 @@ class RecordReader:
         """Yield the keys after `after` that begin with `prefix`, with their records, in byte order.
 
         Owned records and those held as fallback are merged. The iterator is valid until control
-        returns to the reactor. If a record is corrupt, its key is added to `corrupt` and
-        comes with an empty record. Without such a set, this raises `Corrupt`.
+        returns to the reactor. A corrupt record is reported for repair, and raises `Corrupt`. With
+        a set `corrupt`, its key is only added to that, and comes with an empty record. Any thread
+        may then call this.
         """
         view = self.engine.view()
         start = max(after + b"\x00" if after else b"", prefix)
@@ -282,17 +275,17 @@ class RecordReader:
         for key, found in row_keys.in_step(walks):
             if not key.startswith(prefix):
                 return
-            record = EMPTY
-            for i, data in found:
-                kept = record_rows.decode(TABLES[i], row_keys.row(bucket_id, key), data)
-                if kept.is_corrupt:
+            record, row = EMPTY, row_keys.row(bucket_id, key)
+            try:
+                for i, data in found:
+                    known = RECORD_ROWS[TABLES[i]].decode(row, data)
+                    record = known if record is EMPTY else self._join(bucket_id, record, known)
+            except Corrupt:
+                if corrupt is None:
                     self.request_repair(bucket_id, key)
-                    if corrupt is not None:
-                        corrupt.add(key)
-                        record = EMPTY
-                        break
-                known = record_rows.require(kept, key)
-                record = known if record is EMPTY else self._join(bucket_id, record, known)
+                    raise record_rows.corrupt_record(key) from None
+                corrupt.add(key)
+                record = EMPTY
             yield key, record
 
     def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:

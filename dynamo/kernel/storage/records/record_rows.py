@@ -143,8 +143,13 @@ def check_bodies(
 def require(kept: StoredRecord, key: bytes) -> Record:
     """Return the record of a sound row. Raises `Corrupt` for any other."""
     if kept.is_corrupt:
-        raise Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
+        raise corrupt_record(key)
     return kept.record
+
+
+def corrupt_record(key: bytes) -> Corrupt:
+    """Return the error for a read of a key whose row is corrupt."""
+    return Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
 
 
 # Writing, inside a job.

@@ -1,0 +1,148 @@
+"""This node's answer to a `Scan`: the next records of a bucket, in the order of their keys.
+
+One file is enough to list its folder, and one version to list its file. So for a listing the node
+sends records until it has sent such a one, and then jumps behind the rest. It names each *gap* that
+this leaves. Other nodes may know that the file was deleted, and the coordinator then asks for the
+gap (`dynamo.kernel.coordinator.scans`). So a wrong guess here costs time, but changes no listing.
+"""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.model.folders import AFTER_ALL, group_of
+from dynamo.kernel.model.formats.versions import VERSION_MARK, is_delete_marker, stamp_of
+from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.storage.records.record_rows import corrupt_record
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import Scan, ScanReply
+
+SCAN_LIMIT = 2500
+SCAN_BYTES = 2 * 1024 * 1024
+"""A reply to a scan ends after so many keys, or so many bytes of keys and metadata."""
+
+SCAN_S = 0.05
+LOAD_S = 0.5
+"""A scan for a listing also ends after so many seconds, in the reactor's thread and in another one.
+Each jump may have to wait for the disk."""
+
+
+@attrs.define(eq=False)
+class ScanResponder:
+    """The handler of `Scan` requests."""
+
+    records: RecordStore
+    read_dependencies: ReadDependencies
+
+    def answer(self, op: Scan) -> PeerReply | Deferred[PeerReply]:
+        """Answer at once, or after another thread has loaded the records from a slow disk."""
+        preloader = self.records.preloader
+        if not preloader.is_needed:
+            return self._answer(op)
+        loaded = preloader.load(lambda: self._read(op, (), LOAD_S))
+        return loaded.addCallback(lambda _: self._answer(op))
+
+    def _answer(self, op: Scan) -> PeerReply:
+        if op.file:
+            awaits = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
+        else:
+            awaits = self.read_dependencies.members_awaited_for_listing(op.bucket_id, op.strict)
+        began = self.records.preloader.seconds()
+        reply = self._read(op, awaits, SCAN_S)
+        if op.page:
+            self.records.preloader.note_read(began)
+        for key in reply.corrupt:
+            self.records.request_repair(op.bucket_id, key)
+        if reply.corrupt and not op.marks_corrupt:
+            raise corrupt_record(reply.corrupt[0])
+        return reply
+
+    def _read(self, op: Scan, awaits: tuple[str, ...], seconds: float) -> ScanReply:
+        """Return the reply. Any thread may call this."""
+        entries: list[tuple[bytes, Record]] = []
+        gaps: list[tuple[int, int]] = []
+        corrupt: set[bytes] = set()
+        page, now = _PageGuess(op), self.records.preloader.seconds
+        limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
+        size, until = 0, now() + seconds
+        is_full, is_done = False, True
+        found = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt)
+        while (entry := next(found, None)) is not None:
+            key, record = entry
+            if op.file and key.partition(b"\0")[0] != op.prefix:
+                break
+            if is_full or len(entries) >= limit or size > SCAN_BYTES:
+                is_done = False
+                break
+            record = record if op.full else record.strip()
+            entries.append((key, record))
+            size += len(key) + size_of(record)
+            if op.page:
+                if unneeded := page.add(key, record):
+                    gaps.append((len(entries) - 1, len(unneeded)))
+                    after = unneeded + AFTER_ALL
+                    found = self.records.scan(op.bucket_id, after, op.prefix, corrupt)
+                is_full = page.is_full or now() > until
+        marked = tuple([key for key, _ in entries if key in corrupt]) if corrupt else ()
+        return ScanReply(tuple(entries), is_done, awaits, marked, tuple(gaps))
+
+
+@attrs.define(eq=False)
+class _PageGuess:
+    """The page that a listing would have if this node's records were the only ones.
+
+    A version with an id may be newer than the one in the file's own record. So a file counts only
+    when the next record has come, which the coordinator needs for the same reason.
+    """
+
+    _op: Scan
+    is_full: bool = False
+    _files: int = 0
+    _folders: int = 0
+    _file: bytes = b""
+    """The file to which the last record belongs."""
+
+    _own: Version | None = None
+    """The version in that file's own record, until it is counted."""
+
+    _unneeded: bytes = b""
+    """The prefix of the keys that can add nothing to the page."""
+
+    def add(self, key: bytes, record: Record) -> bytes:
+        """Take the next record. Return the prefix of the keys to leave out behind it, or b""."""
+        file, is_companion, name = key.partition(b"\0")
+        if file != self._file:
+            self._count(None)
+            self._file = file
+        if self._unneeded and key.startswith(self._unneeded):
+            return self._unneeded
+        if is_companion and name[:1] > VERSION_MARK:  # The parts of an upload may be thousands.
+            self._unneeded = file + b"\0"
+            self._count(None)
+        elif live := record.siblings():
+            if not is_companion:
+                self._own = live[0]
+            elif name.startswith(VERSION_MARK):
+                is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
+                self._count(None if is_older else live[0])
+        return b""
+
+    def _count(self, newest: Version | None) -> None:
+        """Count the present file with this version, or else with its own."""
+        op, version, self._own = self._op, newest or self._own, None
+        if version is None:
+            return
+        if not op.all_versions:
+            self._unneeded = self._file + b"\0"
+            if is_delete_marker(version):
+                return
+        if op.delimiter and (folder := group_of(self._file, op.prefix, op.delimiter)):
+            self._unneeded = folder
+            self._folders += 1
+        else:
+            self._files += 1
+        self.is_full = self._files >= op.limit or self._files + self._folders >= op.page
