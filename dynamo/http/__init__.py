@@ -3,6 +3,7 @@
 A request passes through these, which `site` builds for a `port`:
 
     optional_tls    tells TLS from plain HTTP, with the `certificates` of the node
+    tls             decrypts and encrypts, also for connections to peers
     channel         reads the connection: `request_head`, `body_framing`, `request_body`
     router          asks the `browser_guard` and the `gate`, and runs the handler in Klein
     request         the handler's view of the request, and its ways to answer (`response_channel`)

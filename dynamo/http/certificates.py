@@ -20,6 +20,7 @@ from twisted.internet.ssl import CertificateOptions
 from zope.interface import implementer
 
 from dynamo.errors import DynamoError
+from dynamo.http.tls import encrypt_in_steps
 from dynamo.log import make_logger
 from dynamo.text.pem import CertificateWithKey, read_certificates, read_private_key
 
@@ -64,7 +65,7 @@ class IssuedCertificate:
         self._renew()
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a new connection. Twisted calls this for each."""
+        """Return the settings for a new connection."""
         if self._seconds() - self._issued >= RENEW_S:
             self._renew()
         return self._context
@@ -106,7 +107,7 @@ class FileCertificate:
         return self._expires
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a new connection. Twisted calls this for each."""
+        """Return the settings for a new connection."""
         now = self._seconds()
         if now - self._looked >= LOOK_S:
             self._looked = now
@@ -247,5 +248,12 @@ def _make_context(certificates: bytes, key: bytes) -> Loaded:
         "certificate": own,
         "extraCertChain": chain,
     }
-    options = CertificateOptions(**given, acceptableProtocols=[b"http/1.1"])
-    return options.getContext(), own.not_valid_after_utc.timestamp(), b""
+    context = CertificateOptions(**given).getContext()
+    context.set_alpn_select_callback(_choose_protocol)
+    encrypt_in_steps(context)
+    return context, own.not_valid_after_utc.timestamp(), b""
+
+
+def _choose_protocol(connection: SSL.Connection, offered: list[bytes]) -> bytes:
+    """Return HTTP/1.1 if the client offers it (RFC 7301). Otherwise let the handshake fail."""
+    return b"http/1.1" if b"http/1.1" in offered else b""

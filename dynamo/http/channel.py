@@ -39,7 +39,7 @@ from dynamo.http.port import Port
 from dynamo.http.request import Request
 from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete
 from dynamo.http.request_head import RequestHead
-from dynamo.http.response_channel import FRESH_S, TRANSFER_BYTES, ResponseChannel
+from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel
 from dynamo.runtime import stalls
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -272,9 +272,10 @@ class Channel(ResponseChannel):
             self._awaits_continue = False
             self.send(CONTINUE)
 
-    def widen(self, wide: bool) -> None:
+    def expect(self, size: int) -> None:
         crumbs = self._framing is not None and self._framing.in_crumbs
-        self.read_at_once(TRANSFER_BYTES if wide and not crumbs else self.read_bytes)
+        # Framing and TLS add bytes of their own.
+        self.read_at_once(self.read_bytes if crumbs else max(self.read_bytes, size + READ_BYTES))
 
     # Heads.
 
@@ -554,7 +555,7 @@ class Channel(ResponseChannel):
             return
         self._deadline.expire_in(self.site.drain_seconds)
         transport: Any = self.transport
-        if ITCPTransport.providedBy(transport) and not self.is_inside_tls:
+        if ITCPTransport.providedBy(transport):
             transport.loseWriteConnection()
         self._sync_reading()
 
@@ -579,7 +580,7 @@ class Channel(ResponseChannel):
         transport.unregisterProducer()
         self._progressed_at = self.site.reactor.seconds()
         self._deadline.expire_in(self.site.idle)
-        self.close_when_sent()
+        transport.loseConnection()
 
     def _act_on_deadline(self) -> None:
         """Act on a deadline that has passed. What is late depends on the state."""

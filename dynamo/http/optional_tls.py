@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.tcp import Connection
-from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from dynamo.http.connections import Connections
 from dynamo.http.response_channel import close_now
+from dynamo.http.tls import TlsTransport
 
 TLS_HANDSHAKE = 0x16
 """First byte of every TLS connection (RFC 8446 §5.1). No HTTP request begins with it."""
@@ -49,8 +50,7 @@ class OptionalTls(Factory):
         connections: Connections,
     ) -> None:
         self.inside, self.clock, self.takes_plain = inside, clock, takes_plain
-        self.secured = TLSMemoryBIOFactory(tls, False, inside, clock)
-        self.connections = connections
+        self.tls, self.connections = tls, connections
 
     def doStart(self) -> None:
         """Start the factory inside as well, because it has timers of its own."""
@@ -89,8 +89,11 @@ class _FirstByte(Protocol):
             transport.write(ONLY_TLS)
             transport.loseConnection()
             return
-        factory = self._listener.secured if is_tls else self._listener.inside
-        protocol: Any = factory.buildProtocol(self._addr)
+        protocol: Any = self._listener.inside.buildProtocol(self._addr)
+        if is_tls:
+            tls = SSL.Connection(self._listener.tls.getContext(), None)
+            tls.set_accept_state()
+            protocol = TlsTransport(tls, protocol)
         transport.protocol = protocol
         protocol.makeConnection(transport)
         protocol.dataReceived(data)

@@ -39,8 +39,8 @@ class Sender(Protocol):
     def invite_sender(self) -> None:
         """Tell a client that waits for "100 Continue" to send the body."""
 
-    def widen(self, wide: bool) -> None:
-        """Read large pieces from the client if `wide`, else small ones."""
+    def expect(self, size: int) -> None:
+        """Receive about `size` bytes at once, because a reader waits for them. 0 if none does."""
 
 
 class BufferedBody:
@@ -124,7 +124,7 @@ class StreamingBody:
         spool = self._spool if size <= SLOT_BYTES else None
         room = await self.make_room(size)
         try:
-            while not await self._arrive_widely(size, may_pause=spool is not None):
+            while not await self._arrive_or_pause(size, may_pause=spool is not None):
                 assert spool is not None
                 slot = await self._put_aside(spool)
                 if slot is None:
@@ -142,16 +142,14 @@ class StreamingBody:
         finally:
             room.free()
 
-    async def _arrive_widely(self, size: int, *, may_pause: bool) -> bool:
-        """Wait like `_arrive`, and read large pieces. Return False if the client pauses instead."""
-        self._sender.widen(True)
+    async def _arrive_or_pause(self, size: int, *, may_pause: bool) -> bool:
+        """Wait like `_arrive`. Return False if the client pauses instead."""
         if may_pause:
             self._watch()
         try:
             await self._arrive(size)
         finally:
             self._budget.unwatch(self._look_for_pause)
-            self._sender.widen(False)
         return self._held >= size or self._ended or self._error is not None
 
     def _watch(self) -> None:
@@ -179,6 +177,7 @@ class StreamingBody:
         assert self._waiter is None, "one reader at a time"
         self._waiter, self._wanted = Deferred(self._forget), size
         waiter = self._waiter
+        self._sender.expect(size - self._held)
         self._sender.invite_sender()
         self._resume()
         await waiter
@@ -191,6 +190,8 @@ class StreamingBody:
         self._held += len(data)
         if self._waiter is not None and self._held >= self._wanted:
             self._wake()
+        elif self._waiter is not None:
+            self._sender.expect(self._wanted - self._held)
         if self._held > max(UNREAD_MAX, self._wanted) and not self._paused:
             self._paused = True
             self._sender.pause_sender()
@@ -215,26 +216,26 @@ class StreamingBody:
         if pieces and len(pieces[0]) == size:
             self._held -= size
             return pieces.popleft()
-        taken: list[bytes] = []
+        taken: list[bytes | memoryview] = []
         while size and pieces:
             piece = pieces.popleft()
             if len(piece) > size:
                 pieces.appendleft(piece[size:])
-                piece = piece[:size]
-            taken.append(piece)
-            size -= len(piece)
-            self._held -= len(piece)
+            taken.append(memoryview(piece)[:size] if len(piece) > size else piece)
+            size -= len(taken[-1])
+            self._held -= len(taken[-1])
         return b"".join(taken)
 
     def _wake(self) -> None:
-        waiter, self._waiter = self._waiter, None
-        self._wanted = 0
+        waiter = self._waiter
         if waiter is not None:
+            self._forget(waiter)
             waiter.callback(None)
 
     def _forget(self, _: Deferred[None]) -> None:
         self._waiter = None
         self._wanted = 0
+        self._sender.expect(0)
 
     def _resume(self) -> None:
         if self._paused:

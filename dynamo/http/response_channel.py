@@ -9,13 +9,14 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
-from twisted.internet.interfaces import IAddress, IPushProducer, ISSLTransport
+from twisted.internet.interfaces import IAddress, IPushProducer
 from twisted.internet.protocol import Protocol
 from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.http.port import Port
+from dynamo.http.tls import TlsTransport, tcp_below
 from dynamo.runtime.direct_write import DirectWriter
 
 TRANSFER_BYTES = 1024 * 1024
@@ -26,9 +27,6 @@ READ_BYTES = 16 * 1024
 
 PEER_READ_BYTES = 64 * 1024
 """The same for requests of peers."""
-
-TLS_READ_BYTES = 64 * 1024
-"""Bytes that one system call may receive of any body inside TLS."""
 
 UNSENT_BYTES = 128 * 1024
 """Unsent bytes that the kernel may hold for one client. By default it holds several megabytes."""
@@ -93,19 +91,17 @@ class ResponseChannel(Protocol):
     def connectionMade(self) -> None:
         self.silent_at = self.site.pauses.oldest_arrival()
         transport: Any = self.transport
-        # With TLS, the transport wraps that of the socket.
-        tcp = getattr(transport, "transport", transport)
+        tcp = tcp_below(transport)
         if isinstance(tcp, Connection):
             self._tcp = tcp
             tcp.setTcpNoDelay(True)
             tcp.SEND_LIMIT = TRANSFER_BYTES
-            # With TLS, this is also the number of unsent bytes from which the client is `blocked`.
             tcp.bufferSize = self.read_bytes
             if sys.platform == "linux":
                 tcp.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
         self._peer: IAddress = transport.getPeer()
         self._host: IAddress = transport.getHost()
-        self._is_secure: bool = ISSLTransport.providedBy(transport)
+        self._is_secure = isinstance(transport, TlsTransport)
         if self._tcp is transport:
             self._writer = DirectWriter(tcp)
         else:
@@ -128,15 +124,6 @@ class ResponseChannel(Protocol):
         """Return how many bytes of a small request one system call may receive."""
         return PEER_READ_BYTES if self.site.for_peers else READ_BYTES
 
-    @property
-    def is_inside_tls(self) -> bool:
-        """Return True if the connection uses TLS.
-
-        Then its sending side cannot be closed alone. Twisted writes to TLS one turn later, and the
-        client would not get its response.
-        """
-        return self._tcp is not None and self._writer is None
-
     def read_at_once(self, size: int) -> None:
         """Set how many bytes are received at once.
 
@@ -144,8 +131,7 @@ class ResponseChannel(Protocol):
         kept in memory or take long to decode.
         """
         if self._tcp is not None:
-            # OpenSSL keeps a buffer of the largest size that it was given, and nobody counts that.
-            self._tcp.bufferSize = min(size, TLS_READ_BYTES) if self.is_inside_tls else size
+            self._tcp.bufferSize = min(size, TRANSFER_BYTES)
 
     def send(self, data: bytes) -> None:
         """Write bytes to the client, at once if possible."""
@@ -180,20 +166,10 @@ class ResponseChannel(Protocol):
         transport.unregisterProducer()
         transport.abortConnection()
 
-    def close_when_sent(self) -> None:
-        """Close the connection as soon as everything that was written has been sent.
-
-        With TLS, Twisted would then wait until the client says goodbye as well. Many clients never
-        do that, and would keep their connections for as long as they like.
-        """
-        transport: Any = self.transport
-        transport.loseConnection()
-        if self._tcp is not None:
-            self._tcp.loseConnection()
-
     def loseConnection(self) -> None:
         """Close the connection after everything that was written has been sent."""
-        self.close_when_sent()
+        transport: Any = self.transport
+        transport.loseConnection()
 
     def close_now(self) -> None:
         """Close an unused connection in this turn of the reactor."""
@@ -221,9 +197,7 @@ class ResponseChannel(Protocol):
 
     def find_socket(self) -> Any:
         """Return the socket, or None if a test has none."""
-        # With TLS, the transport wraps that of the socket.
-        wrapped = getattr(self.transport, "transport", None)
-        handle = getattr(wrapped or self.transport, "getHandle", None)
+        handle = getattr(tcp_below(self.transport), "getHandle", None)
         return None if handle is None else handle()
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
@@ -241,7 +215,7 @@ class ResponseChannel(Protocol):
         if handle is None:
             return False
         try:
-            if getattr(self.transport, "transport", None) is not None and sys.platform == "linux":
+            if self._is_secure and sys.platform == "linux":
                 # The client says goodbye in TLS before it closes, so there are bytes to read.
                 return has_ended(handle)
             return not handle.recv(1, socket.MSG_PEEK)

@@ -6,7 +6,8 @@ calls and one event of the reactor, although a socket nearly always has room for
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from twisted.internet.interfaces import IPullProducer
 from twisted.internet.tcp import Connection
@@ -37,19 +38,39 @@ class DirectWriter:
 
         If any do, `on_drained` is called when the queue is empty.
         """
-        connection = self._connection
         if self.is_drained:
-            sent = connection.writeSomeData(data)
+            sent = self._connection.writeSomeData(data)
             if sent == len(data):
                 return 0
             # Otherwise it is an error, which Twisted will meet again and report.
             if isinstance(sent, int):
                 data = data[sent:]
-            connection.registerProducer(self, streaming=False)
+        return self._queue([data], on_drained)
+
+    def write_all(
+        self, pieces: Sequence[bytes], on_drained: Callable[[], None] | None = None
+    ) -> int:
+        """Write a few pieces like `write`, in one system call and without joining them."""
+        if len(pieces) == 1:
+            return self.write(pieces[0], on_drained)
+        sent, rest = 0, []
+        if self.is_drained:
+            with suppress(OSError):  # Twisted will meet it again and report it.
+                sent = self._connection.getHandle().sendmsg(pieces)
+        for piece in pieces:
+            if sent < len(piece):
+                rest.append(piece[sent:])
+            sent = max(0, sent - len(piece))
+        return self._queue(rest, on_drained) if rest else 0
+
+    def _queue(self, rest: list[bytes], on_drained: Callable[[], None] | None) -> int:
+        """Leave bytes to Twisted, and return their number."""
+        if self.is_drained:
+            self._connection.registerProducer(self, streaming=False)
             self._is_queueing = True
         self._on_drained = on_drained
-        connection.write(data)
-        return len(data)
+        self._connection.writeSequence(rest)
+        return sum(map(len, rest))
 
     def resumeProducing(self) -> None:
         """Write directly again. Twisted also calls this when it registers the producer."""

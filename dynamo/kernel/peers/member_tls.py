@@ -21,8 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL, crypto
-from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IOpenSSLContextFactory
-from twisted.protocols.tls import TLSMemoryBIOProtocol
+from twisted.internet.interfaces import IOpenSSLContextFactory
 from zope.interface import implementer
 
 from dynamo.http.certificates import (
@@ -34,6 +33,7 @@ from dynamo.http.certificates import (
     read_pair,
     read_pem_file,
 )
+from dynamo.http.tls import encrypt_in_steps
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.hosts import PROCESSES_MAX, host_of, member_name
 from dynamo.kernel.settings import ClusterConfig, Settings
@@ -160,6 +160,7 @@ def member_context(shown: CertificateWithKey, authorities: bytes) -> SSL.Context
     for trusted in x509.load_pem_x509_certificates(authorities):
         store.add_cert(crypto.X509.from_cryptography(trusted))
     context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify)
+    encrypt_in_steps(context)
     return context
 
 
@@ -196,30 +197,24 @@ class MemberTls:
         self._context = member_context(shown, trusted)
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a connection from another member. Twisted calls this."""
+        """Return the settings for a connection to or from another member."""
         return self._context
 
 
 def _verify(connection: Any, found: Any, error: int, depth: int, is_valid: int) -> bool:
     """Return True if the other side's certificate is valid, and has the name that was dialled."""
-    expected = getattr(connection, "expected_member", "")
+    expected = connection.get_app_data()
     if depth or not expected:
         return bool(is_valid)
     return bool(is_valid) and expected in certified_names(found.to_cryptography())
 
 
-@implementer(IOpenSSLClientConnectionCreator)
-class MemberDialler:
-    """Makes the client's side of TLS connections.
+def dial_member(tls: IOpenSSLContextFactory, certified: str) -> SSL.Connection:
+    """Return the client's side of a TLS connection.
 
     `certified` is the name in the certificate of the expected member, or "" for any member.
     """
-
-    def __init__(self, tls: IOpenSSLContextFactory, certified: str) -> None:
-        self._tls, self._expected = tls, certified
-
-    def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> Any:
-        connection: Any = SSL.Connection(self._tls.getContext(), None)
-        # Twisted uses `set_app_data` for itself.
-        connection.expected_member = self._expected
-        return connection
+    connection = SSL.Connection(tls.getContext(), None)
+    connection.set_app_data(certified)
+    connection.set_connect_state()
+    return connection

@@ -10,11 +10,13 @@ repeated.
 
 from __future__ import annotations
 
-from operator import attrgetter
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import attrs
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+from OpenSSL import SSL
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
@@ -25,12 +27,10 @@ from twisted.internet.interfaces import (
     IDelayedCall,
     IOpenSSLContextFactory,
     IProtocol,
-    IProtocolFactory,
     IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.tcp import Connection
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from twisted.web.client import URI, ResponseDone
 from twisted.web.http_headers import Headers
@@ -38,7 +38,8 @@ from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
 from dynamo.errors import PeerBroke
-from dynamo.kernel.peers.member_tls import MemberDialler
+from dynamo.http.tls import TlsTransport, tcp_below
+from dynamo.kernel.peers.member_tls import dial_member
 from dynamo.runtime.direct_write import DirectWriter
 from dynamo.runtime.stalls import timed
 
@@ -121,6 +122,8 @@ class _Peer:
     endpoint: IStreamClientEndpoint
     host: bytes
     """The value of the header `Host`."""
+    dial_tls: Callable[[], SSL.Connection] | None
+    """Returns the TLS for a new connection. None without TLS."""
     idle: list[PeerConnection] = attrs.field(factory=list)
     idle_max: int = IDLE_MAX
 
@@ -150,17 +153,21 @@ class PeerConnection(Protocol):
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
             self._writer = DirectWriter(self.transport)
+        self._tcp = tcp_below(self.transport)
         # Every request is written as a whole, so there is nothing to wait for (Nagle's algorithm).
-        self.transport.setTcpNoDelay(True)
+        self._tcp.setTcpNoDelay(True)
         # Twisted sends at most 128 KiB at a time. With this, a whole chunk needs one system call.
-        self.transport.SEND_LIMIT = TRANSFER_BYTES
-        self.transport.bufferSize = READ_BYTES
+        self._tcp.SEND_LIMIT = TRANSFER_BYTES
+        self._tcp.bufferSize = READ_BYTES
 
-    def ask(self, request: bytes) -> Deferred[IResponse]:
-        """Send a request. To cancel the Deferred breaks the connection."""
+    def ask(self, request: list[bytes]) -> Deferred[IResponse]:
+        """Send a request, which may be in pieces. To cancel the Deferred breaks the connection."""
         self.is_unused = False
         self._answer = Deferred(self._give_up)
-        (self._writer or self.transport).write(request)
+        if self._writer is None:
+            self.transport.writeSequence(request)
+        else:
+            self._writer.write_all(request)
         return self._answer
 
     def _give_up(self, _: object) -> None:
@@ -179,8 +186,8 @@ class PeerConnection(Protocol):
                 self.close()  # Nobody has asked for these bytes.
             return
         self._size += len(data)
-        if len(data) == READ_BYTES:
-            self.transport.bufferSize = TRANSFER_BYTES
+        if self._size > READ_BYTES // 2:
+            self._tcp.bufferSize = TRANSFER_BYTES
         try:
             self._parser.feed_data(data)
         except (HttpParserError, HttpParserUpgrade) as error:
@@ -220,7 +227,7 @@ class PeerConnection(Protocol):
         self._body.clear()
         answer, self._answer = self._answer, None
         idle = self._peer.idle
-        self.transport.bufferSize = READ_BYTES
+        self._tcp.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
             self._size, self._is_complete = 0, False
             idle.append(self)
@@ -239,11 +246,13 @@ class _Dial(Factory):
 
     noisy = False
 
-    def __init__(self, connection: PeerConnection) -> None:
-        self._connection = connection
+    def __init__(self, peer: _Peer) -> None:
+        self._dial_tls, self.connection = peer.dial_tls, PeerConnection(peer)
 
-    def buildProtocol(self, addr: IAddress | None) -> PeerConnection:
-        return self._connection
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        if self._dial_tls is None:
+            return self.connection
+        return TlsTransport(self._dial_tls(), self.connection)
 
 
 @implementer(IAgent)
@@ -279,14 +288,15 @@ class PeerAgent:
                 lines += [b"%b: %b" % (name, value) for value in values]
         if method != b"GET":
             lines.append(b"Content-Length: %d" % len(data))
-        request = b"\r\n".join([*lines, b"", data])
+        head = b"\r\n".join([*lines, b"\r\n"])
+        request = [head + data] if len(data) <= READ_BYTES else [head, data]
         if peer.idle:
             return peer.idle.pop().ask(request)
         if self._look is None:
             self._look = self._reactor.callLater(IDLE_S, self._close_unused)
-        connected: Deferred[Any] = peer.endpoint.connect(_Dial(PeerConnection(peer)))
-        answer: Deferred[IResponse] = connected.addCallback(PeerConnection.ask, request)
-        return answer
+        dial = _Dial(peer)
+        connected: Deferred[Any] = peer.endpoint.connect(dial)
+        return connected.addCallback(lambda _: dial.connection.ask(request))
 
     def close(self) -> None:
         """Close all idle connections now, and the others after their answers."""
@@ -319,18 +329,14 @@ class PeerAgent:
         if any(not 0x20 < byte < 0x7F for byte in where):
             raise ValueError(f"{where!r} is not a valid address of a peer")
         name, _, host = where[len(SCHEME) :].rpartition(b"@")
-        peer = self._peers[where] = _Peer(self._endpoint(URI.fromBytes(SCHEME + host), name), host)
+        dial_tls = None
+        if name and self._tls is not None:
+            dial_tls = partial(dial_member, self._tls, name.decode().replace(ANY_MEMBER, ""))
+        peer = _Peer(self._endpoint(URI.fromBytes(SCHEME + host)), host, dial_tls)
+        self._peers[where] = peer
         return peer
 
-    def _endpoint(self, uri: URI, name: bytes) -> IStreamClientEndpoint:
-        """Return an endpoint that connects to the host of `uri`, with TLS if `name` is given."""
-        plain = self._plain_endpoint(uri)
-        if not name or self._tls is None:
-            return plain
-        dialler = MemberDialler(self._tls, name.decode().replace(ANY_MEMBER, ""))
-        return _SecuredEndpoint(plain, dialler, self._reactor)
-
-    def _plain_endpoint(self, uri: URI) -> IStreamClientEndpoint:
+    def _endpoint(self, uri: URI) -> IStreamClientEndpoint:
         # HostnameEndpoint tries several addresses of a name, 0.3 s apart. For an IP address that
         # would only delay the news that the connection was refused.
         host = uri.host.decode()
@@ -339,20 +345,3 @@ class PeerAgent:
         if isIPv6Address(host):
             return TCP6ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)
         return HostnameEndpoint(self._reactor, uri.host, uri.port, timeout=CONNECT_S)
-
-
-@implementer(IStreamClientEndpoint)
-@attrs.define(eq=False)
-class _SecuredEndpoint:
-    """An endpoint whose connections use TLS.
-
-    Twisted's `wrapClientTLS` does the same, but with the global reactor.
-    """
-
-    _endpoint: IStreamClientEndpoint
-    _dialler: MemberDialler
-    _reactor: Any
-
-    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        secured = TLSMemoryBIOFactory(self._dialler, True, protocolFactory, self._reactor)
-        return self._endpoint.connect(secured).addCallback(attrgetter("wrappedProtocol"))

@@ -37,7 +37,7 @@ from dynamo.http.certificates import LOOK_S, RENEW_S, BadCertificate, FileCertif
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls, member_certificate, takes_plain
+from dynamo.kernel.peers.member_tls import MemberTls, dial_member, member_certificate, takes_plain
 from dynamo.kernel.wire.member_certificates import authority, certified_name
 from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing
@@ -247,9 +247,8 @@ def meet(dialler: IOpenSSLContextFactory, dialled: IOpenSSLContextFactory, expec
     """Connect two members, and return what the second one hears. Raise `SSL.Error` if one of them
     refuses the other."""
     certified = certified_name(expected) if expected else ""
-    here = MemberDialler(dialler, certified).clientConnectionForTLS(None)  # type: ignore[arg-type]
+    here = dial_member(dialler, certified)
     there = SSL.Connection(dialled.getContext(), None)
-    here.set_connect_state()
     there.set_accept_state()
     for _ in range(4):
         for one, other in ((here, there), (there, here)):

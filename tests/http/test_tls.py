@@ -1,0 +1,201 @@
+"""The TLS layer on Twisted's real transport, with Python's `ssl` at the far end."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+from OpenSSL import SSL
+from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.protocol import Protocol
+from twisted.internet.tcp import Connection
+from twisted.internet.testing import MemoryReactorClock
+from twisted.python.failure import Failure
+
+from dynamo.config.client_certificates import issue
+from dynamo.http.certificates import IssuedCertificate
+from dynamo.http.tls import SEND_BYTES, TlsTransport
+
+MIB = 1 << 20
+CERTIFICATE = IssuedCertificate(lambda: issue("secret", "demo", ["localhost"], 1e9), lambda: 0)
+
+
+class Inside(Protocol):
+    """A protocol and a producer that notes what it is told."""
+
+    def __init__(self) -> None:
+        self.got: list[bytes] = []
+        self.is_paused = False
+        self.reason: type[BaseException] | None = None
+
+    def dataReceived(self, data: bytes) -> None:
+        self.got.append(data)
+
+    def connectionLost(self, reason: Any = None) -> None:
+        self.reason = reason.type
+
+    def pauseProducing(self) -> None:
+        self.is_paused = True
+
+    def resumeProducing(self) -> None:
+        self.is_paused = False
+
+
+class Pair:
+    """A server's connection, whose reactor and client the test plays."""
+
+    def __init__(self, near: socket.socket, far: socket.socket, context: ssl.SSLContext) -> None:
+        self.reactor, self.far, self.inside = MemoryReactorClock(), far, Inside()
+        far.setblocking(False)
+        accepting = SSL.Connection(CERTIFICATE.getContext(), None)
+        accepting.set_accept_state()
+        self.server = TlsTransport(accepting, self.inside)
+        self.tcp = Connection(near, self.server, self.reactor)
+        self.tcp.connected, self.tcp.bufferSize = True, MIB
+        self.server.makeConnection(self.tcp)
+        self.server.registerProducer(self.inside, True)
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.client = context.wrap_bio(self.incoming, self.outgoing)
+        self.got, self.has_heard_goodbye = b"", False
+
+    def shake_hands(self) -> None:
+        for _ in range(3):
+            self.read()
+            self.send(b"")
+
+    def send(self, data: bytes) -> None:
+        """Let the client send, and the server read once."""
+        if data:
+            self.client.write(data)
+        self.far.sendall(self.outgoing.read())
+        self._end_if(self.tcp.doRead())
+
+    def read(self) -> None:
+        """Let the client read all that is there."""
+        with suppress(BlockingIOError):
+            while data := self.far.recv(MIB):
+                self.incoming.write(data)
+        with suppress(ssl.SSLWantReadError):
+            while data := self.client.read(MIB):
+                self.got += data
+            self.has_heard_goodbye = True
+
+    def turn(self) -> None:
+        """Let Twisted write, if it waits for that."""
+        if self.reactor.getWriters():
+            self._end_if(self.tcp.doWrite())
+
+    def settle(self) -> None:
+        self.read()
+        while self.reactor.getWriters():
+            self.turn()
+            self.read()
+
+    def _end_if(self, why: Any) -> None:
+        if why is not None:
+            self.tcp.connectionLost(Failure(why))
+
+
+@pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def new(request: pytest.FixtureRequest) -> Iterator[Pair]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.maximum_version = request.param
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    near, far = socket.socketpair()
+    with near, far:
+        yield Pair(near, far, context)
+
+
+@pytest.fixture
+def pair(new: Pair) -> Pair:
+    new.shake_hands()
+    return new
+
+
+def test_a_small_answer_needs_no_turn_of_the_reactor(pair: Pair) -> None:
+    assert pair.client.selected_alpn_protocol() == "http/1.1"
+    pair.server.write(b"hello")
+    pair.read()
+    assert (pair.got, pair.reactor.getWriters()) == (b"hello", [])
+    assert pair.reactor.getDelayedCalls() == []
+
+
+def test_all_records_of_one_read_reach_the_protocol_in_one_call(pair: Pair) -> None:
+    data = Random(1).randbytes(150_000)
+    pair.send(data)
+    assert pair.inside.got == [data]
+
+
+def test_bytes_that_are_written_before_the_handshake_follow_it(new: Pair) -> None:
+    new.server.write(b"early")
+    new.shake_hands()
+    new.read()
+    assert new.got == b"early"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_nothing_overtakes_earlier_bytes(pair: Pair, seed: int) -> None:
+    rng, sent = Random(seed), b""
+    for _ in range(20):
+        pieces = [rng.randbytes(rng.choice([0, 1, 70_000, 300_000])) for _ in range(2)]
+        pair.server.writeSequence(pieces)
+        sent += b"".join(pieces)
+        for step in rng.choices([pair.read, pair.turn, lambda: pair.send(b"x")], k=6):
+            step()
+    pair.settle()
+    assert pair.got == sent
+
+
+def test_a_client_that_does_not_read_pauses_the_producer_and_holds_one_step(pair: Pair) -> None:
+    pair.server.write(bytes(2 * MIB))
+    pair.turn()
+    assert pair.inside.is_paused
+    assert len(pair.tcp.dataBuffer) < SEND_BYTES * 1.01
+    while len(pair.got) < 2 * MIB:
+        assert pair.inside.is_paused
+        pair.turn()
+        pair.read()
+    assert not pair.inside.is_paused
+
+
+def test_a_connection_closes_behind_its_last_byte_and_waits_for_no_goodbye(pair: Pair) -> None:
+    pair.server.write(bytes(MIB))
+    pair.server.loseConnection()
+    pair.server.write(b"too late")
+    pair.settle()
+    assert (len(pair.got), pair.has_heard_goodbye) == (MIB, True)
+    assert pair.inside.reason is ConnectionDone
+
+
+def test_the_bytes_before_a_goodbye_arrive(pair: Pair) -> None:
+    pair.client.write(b"last words")
+    with suppress(ssl.SSLWantReadError):
+        pair.client.unwrap()
+    pair.send(b"")
+    pair.turn()
+    assert (pair.inside.got, pair.inside.reason) == ([b"last words"], ConnectionDone)
+
+
+def test_an_end_without_a_goodbye_is_not_a_clean_one(pair: Pair) -> None:
+    pair.far.shutdown(socket.SHUT_WR)
+    pair.tcp.connectionLost(Failure(pair.tcp.doRead()))
+    assert pair.inside.reason is ConnectionLost
+
+
+def test_a_changed_record_ends_the_connection_and_reaches_nobody(pair: Pair) -> None:
+    pair.client.write(b"good")
+    pair.client.write(b"changed")
+    records = bytearray(pair.outgoing.read())
+    records[-1] ^= 1
+    pair.far.sendall(records)
+    pair.send(b"behind it")
+    pair.turn()
+    assert (pair.inside.got, pair.inside.reason) == ([b"good"], SSL.Error)
+    with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
+        pair.read()
