@@ -50,8 +50,10 @@ setup(
         "service-identity>=24.1",
         "click>=8.2,<9",
         "rich>=13.9,<16",
-        # Checksums of S3: CRC32C, CRC64NVME and xxHash.
+        # Checksums of chunks and of S3: CRC32C, CRC64NVME and xxHash.
         "awscrt>=0.31.2,<1",
+        # Python has this itself from 3.14 on.
+        "backports.zstd>=1.0,<2; python_version < '3.14'",
     ],
     extras_require={
         "sim": SIM,

@@ -29,11 +29,13 @@ def imported() -> set[str]:
                 found |= {alias.name.partition(".")[0] for alias in node.names}
             elif isinstance(node, ast.ImportFrom):
                 found.add((node.module or "").partition(".")[0])
-    return found - set(sys.stdlib_module_names) - {"dynamo", "__future__"}
+    # `compression` is a part of Python from 3.14 on, and stands in for `backports` there.
+    unused = "backports" if sys.version_info >= (3, 14) else "compression"
+    return found - set(sys.stdlib_module_names) - {"dynamo", "__future__", unused}
 
 
 def _plain(name: str) -> str:
-    return re.split(r"[<>=!]", name)[0].lower().replace("_", "-")
+    return re.split(r"[<>=!]", name)[0].lower().replace("_", "-").replace(".", "-")
 
 
 def test_every_imported_package_is_declared() -> None:

@@ -98,8 +98,8 @@ class Replica(Protocol):
         fails, the Deferred fails with `PeerUnreachable` or `PeerBroke`.
         """
 
-    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
-        """Return the verified bytes of a chunk.
+    def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        """Return the verified bytes of a chunk, or those from `start` up to `stop`.
 
         Fails with `MissingChunks`, `Corrupt` or `PeerUnreachable`.
         """

@@ -102,9 +102,9 @@ class FarPeer:
 
         return self._carry(op, do).addCallback(decoded)
 
-    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
+    def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         def do(there: TestNode) -> Deferred[bytes]:
-            return there.local.read_chunk(digest)
+            return there.local.read_chunk(digest, start, stop)
 
         return self._chunk(("read", digest), do, MissingChunks((digest,)))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from twisted.internet.defer import Deferred
@@ -29,14 +30,15 @@ class MemoryChunks:
         self.aside: dict[bytes, bytes] = {}
         """The corrupt chunks that reads have found, and those that no record claims."""
         self.is_doubted = False
+        self.before_compressing: Callable[[], Deferred[None]] | None = None
         self.bytes_max = bytes_max
         self._run = run
 
-    def write(self, digest: bytes, data: bytes) -> Deferred[None]:
+    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
         return self._run(partial(self._write, digest, data))
 
-    def read(self, digest: bytes) -> Deferred[bytes]:
-        return self._run(partial(self._read, digest))
+    def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return self._run(lambda: self._read(digest)[start:stop])
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._run(lambda: sorted(name for name in self.stored if name[0] == first))

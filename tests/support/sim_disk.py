@@ -103,11 +103,11 @@ class WaitingChunks(SimChunks):
         super().__init__(shelves, Process(pace, []), lambda: None)
         self.clock = clock
 
-    def write(self, digest: bytes, data: bytes) -> Deferred[None]:
+    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
         return self._waited(super().write(digest, data))
 
-    def read(self, digest: bytes) -> Deferred[bytes]:
-        return self._waited(super().read(digest))
+    def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return self._waited(super().read(digest, start, stop))
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._waited(super().names(first))

@@ -2,6 +2,7 @@
 
     POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.batches`)
     GET|PUT /peer/chunks/HEX    read or store one chunk of a large file, named by its digest.
+                                `?range=START-STOP` asks a GET for only these bytes, with 206.
                                 `?upload=HEX` names the upload for which a PUT stores it
     GET /peer/hello?for=NAME    this node's `NodeInfo`, with what it has seen of the member NAME
     POST /peer/state            exchange the full member lists of both nodes
@@ -15,6 +16,7 @@ members with an earlier version come without TLS and must be signed
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 from dynamo.errors import (
@@ -46,6 +48,7 @@ from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
 BYTES = [(b"Content-Type", b"application/octet-stream")]
+_RANGE = re.compile(rb"(\d{1,9})-(\d{1,9})")
 
 
 class PeerApi:
@@ -90,8 +93,11 @@ class PeerApi:
     async def read_chunk(self, request: Request, name: str) -> Answer:
         if not self._allowed(request, b""):
             return self._stranger()
+        wanted = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
+        start, stop = (int(wanted[1]), int(wanted[2])) if wanted else (0, None)
         try:
-            return Answer(200, BYTES, await self._local.read_chunk(_bytes_of(name)))
+            data = await self._local.read_chunk(_bytes_of(name), start, stop)
+            return Answer(206 if wanted else 200, BYTES, data)
         except StorageFault as error:
             return _refusal(404, error)
 

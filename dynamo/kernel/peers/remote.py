@@ -75,8 +75,8 @@ class RemoteReplica:
     def is_batching(self) -> bool:
         return READS in self._queues and self._queues[READS].is_batching
 
-    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
-        return Deferred.fromCoroutine(self._read_chunk(digest))
+    def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return Deferred.fromCoroutine(self._read_chunk(digest, start, stop))
 
     def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
         return Deferred.fromCoroutine(self._write_chunk(digest, data, upload))
@@ -135,13 +135,14 @@ class RemoteReplica:
                 return await self._link.ask(method, path, body)
             raise  # The first fault says that the peer may have got the request.
 
-    async def _read_chunk(self, digest: bytes) -> bytes:
-        code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}")
+    async def _read_chunk(self, digest: bytes, start: int, stop: int | None) -> bytes:
+        query = "" if stop is None else f"?range={start}-{stop}"
+        code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}{query}")
         if code == 404:
             raise MissingChunks((digest,))
-        if code != 200:
+        if code not in (200, 206):
             raise PeerBroke(self.name, f"answered {code} to a request for a chunk")
-        return data
+        return data if code == 206 else data[start:stop]  # Earlier releases send all of it.
 
     async def _write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
         path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")

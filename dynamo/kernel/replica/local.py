@@ -138,8 +138,8 @@ class LocalReplica:
             reply.addBoth(took, index)
         return done
 
-    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
-        return self._records.chunks.read(digest).addErrback(self._unread, digest)
+    def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return self._records.chunks.read(digest, start, stop).addErrback(self._unread, digest)
 
     def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
         self._records.free(self._records.uses.add_upload(digest, upload))

@@ -160,6 +160,9 @@ class SimChunks:
     is_doubted = False
     """A simulated drive only loses its store and its chunks together."""
 
+    before_compressing: Callable[[], Deferred[None]] | None = None
+    """A simulated drive keeps each chunk as it is."""
+
     def __init__(
         self, shelves: ChunkFiles, process: Process, room: Callable[[], int | None]
     ) -> None:
@@ -181,11 +184,11 @@ class SimChunks:
         self._stopped: Deferred[None] | None = None
         shelves.temps.clear()
 
-    def write(self, digest: bytes, data: bytes) -> Deferred[None]:
+    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
         return self._give(self._write(digest, data))
 
-    def read(self, digest: bytes) -> Deferred[bytes]:
-        return self._give(self._read(digest))
+    def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return self._give(self._read(digest, start, stop))
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._give(self._names(first))
@@ -251,13 +254,13 @@ class SimChunks:
             self._synced[shelf] = max(self._synced[shelf], wanted)
             self._new = {d: n for d, n in self._new.items() if n > self._synced[d[0]]}
 
-    def _read(self, digest: bytes) -> Call:
+    def _read(self, digest: bytes, start: int, stop: int | None) -> Call:
         yield self._process.pace.draw()
         data = self._shelves.live.get(digest)
         if data is None:
             raise MissingChunks((digest,))
         try:
-            return verify(digest, data)
+            return verify(digest, data)[start:stop]
         except Corrupt:
             # `FileChunks` also takes a corrupt chunk away.
             self.delete(digest)

@@ -270,17 +270,16 @@ def test_files_a_chunk_repaired_during_a_read_stays(
     chunks = FileChunks(tmp_path, run_here)
     digest = store(chunks, b"right")
     file_of(tmp_path, digest).write_bytes(b"wrong")
-    looks: list[str] = []
-    real = chunks_module._bytes_of
+    looks: list[bytes] = []
+    real = chunks_module.verify
 
-    def look(path: str) -> bytes:
-        data = real(path)
+    def look(digest: bytes, data: bytes) -> bytes:
         if not looks:
             file_of(tmp_path, digest).write_bytes(b"right")
-        looks.append(path)
-        return data
+        looks.append(data)
+        return real(digest, data)
 
-    monkeypatch.setattr(chunks_module, "_bytes_of", look)
+    monkeypatch.setattr(chunks_module, "verify", look)
     assert result(chunks.read(digest)) == b"right"
     assert len(looks) == 2
     assert chunks.has(digest)

@@ -1,17 +1,18 @@
 """The contents of files on their way between clients and members.
 
-`dynamo.kernel.coordinator.bodies.uploads` moves the bytes. This module chooses how: a body may
-arrive with its request, or lie on some members already.
+`uploads` and `downloads` move the bytes. This module chooses how: a body may arrive with its
+request, or lie on some members already.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from functools import partial
 
 import attrs
 from msgspec.structs import replace
 
+from dynamo.kernel.coordinator.bodies.downloads import ChunkLease, ChunkOrigin, send_spans
 from dynamo.kernel.coordinator.bodies.uploads import (
     BodyTransfer,
     ChunkTargets,
@@ -25,7 +26,9 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.coordinator.seams import Cipher, offered
 from dynamo.kernel.coordinator.write_order import require_reachable
+from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.chunk_spans import ChunkList, ChunkSpan, ChunkSpans
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
@@ -95,7 +98,9 @@ class FileContents:
         if not encrypts_by_default(bucket.properties):
             return await self.bodies.send_staged(draft, targets(), write)
         view = self.replicas.view
-        pieces = self.bodies.send(draft, 0, draft.size, [view.replica(view.name)])
+        here = [view.replica(view.name)]
+        listed = ChunkList(draft.chunks, draft.sizes)
+        pieces = self._send(draft, listed, 0, draft.size, self.bodies.source(here), here)
         again = replace(upload, body=StreamedBody(pieces, draft.size))
         again = await offered(self.cipher, "encryption").protect(again, bucket)
         return await self.bodies.receive(again, targets, write)
@@ -141,15 +146,37 @@ class FileContents:
         told = version.meta.get(PARTS_META)
         if told is None:
             return []
-        size = list_size(told)
-        last = replace(version, size=size, chunks=version.chunks[-1:], sizes=())
-        pieces = [piece async for piece in self._stored_bytes(found, last, 0, size)]
-        return decode_parts(b"".join(pieces))
+        listed = ChunkList(version.chunks, version.sizes)
+        number = listed.first + len(listed.digests) - 1
+        last = ChunkSpan.whole(number, listed.digests[-1], list_size(told))
+        origin, _ = self._origin(found, version)
+        return decode_parts(await origin.fetch(last))
 
     def _stored_bytes(
         self, found: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
+        listed = ChunkList(version.chunks, version.sizes)
+        return self._send(version, listed, start, stop, *self._origin(found, version))
+
+    def _send(
+        self,
+        version: Version,
+        listed: ChunkList,
+        start: int,
+        stop: int,
+        origin: ChunkOrigin,
+        keepers: Sequence[Replica],
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield bytes of a version. The `keepers` keep its chunks until the download ends."""
+        if not version.chunk_size:
+            return _at_once(version.body[start:stop])
+        bodies, spans = self.bodies, ChunkSpans(version, listed, start, stop)
+        lease = ChunkLease(bodies.rng.randbytes(12).hex(), spans.digests, keepers, bodies.clock)
+        return send_spans(spans, origin, lease, bodies.budget)
+
+    def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, list[Replica]]:
+        """Return where the chunks of a version come from, and the nodes that have to keep them."""
         view, preferences = self.replicas.view, self.replicas.preferences
         ring, bucket_id, key = view.ring, found.bucket.bucket_id, found.key.encode()
         ranking = ring.ranking(ring.partition(bucket_id, key))
@@ -164,4 +191,8 @@ class FileContents:
         owners = preferences.preference_list(bucket_id, key, copies, False).owners
         keeping = dict.fromkeys([*found.replicas, *owners])
         keepers = [view.replica(name) for name in keeping if view.is_healthy(name)]
-        return self.bodies.send(version, start, stop, holders, keepers)
+        return self.bodies.source(holders), keepers
+
+
+async def _at_once(body: bytes) -> AsyncGenerator[bytes, None]:
+    yield body

@@ -8,6 +8,9 @@ single chunk stays in this node's memory, and the owners hear of it only if othe
 `ChunkSource` gets the chunks from the nodes that have them. If a node is silent, the next one is
 asked as well.
 
+`send_spans` sends the chunks one after the other, and fetches the next while the client reads. Of
+the first and the last chunk of a range it fetches only the part that is needed.
+
 `ChunkSender` holds one chunk in memory and gives it to the client in pieces. While a slow client
 takes a piece, the chunk is *lent*. If other requests need the memory, the chunk is dropped, and
 fetched again for the next piece. `PauseWatch` also drops it if many clients pause. So a client that
@@ -16,8 +19,8 @@ stops reading costs the memory of a piece, not of a whole chunk.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -25,6 +28,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import MissingChunks
 from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.model.chunk_spans import ChunkSpan, ChunkSpans
 from dynamo.kernel.quorum.poll import Inquiry
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
@@ -54,13 +58,16 @@ class ChunkLease:
         self._keepers = keepers
         self._clock = clock
         self._timer: IDelayedCall | None = None
-        self._lacking = set(digests)
+        self._lacking: set[bytes] = set()
         self._silent = len(keepers)
         self._told: Deferred[None] = Deferred()
         self.read = 0
 
     async def acquire(self) -> list[bytes]:
         """Have the owners keep the chunks. Return the digests of chunks that no owner has."""
+        self._lacking = set(self._digests)
+        if not self._keepers:
+            return list(self._digests)
         self._timer = self._clock.callLater(RENEW_S, self._renew)
         for asked in self._tell(self._digests, KEEP_S):
             asked.addBoth(self._answered)
@@ -98,6 +105,13 @@ SILENT_S = 2.0
 """Seconds that a node may take for a chunk before another one is asked as well."""
 
 
+class ChunkOrigin(Protocol):
+    """The place from which a download gets the chunks of its version."""
+
+    async def fetch(self, span: ChunkSpan) -> bytes:
+        """Return the verified bytes of a span. Raises `MissingChunks`."""
+
+
 class ChunkSource:
     """The nodes that may have the chunks of one file, in the order in which to ask them.
 
@@ -110,13 +124,27 @@ class ChunkSource:
         self._silence = silence
         self._timeout = timeout
 
-    async def fetch(self, digest: bytes) -> bytes:
-        """Return a chunk from the first node that sends it intact.
+    async def fetch(self, span: ChunkSpan, first: str = "") -> bytes:
+        """Return a span from the first node that sends it intact. The node `first` is asked first.
 
         A node that was silent is asked last for later chunks. Raises `MissingChunks`.
         """
+        is_whole = span.stop - span.start == span.size
+        data = await self._ask(span.digest, span.start, None if is_whole else span.stop, first)
+        if len(data) != span.stop - span.start:
+            raise MissingChunks((span.digest,))
+        return data
+
+    async def fetch_whole(self, digest: bytes) -> bytes:
+        """Return all bytes of a chunk, as `fetch` does."""
+        return await self._ask(digest, 0, None, "")
+
+    async def _ask(self, digest: bytes, start: int, stop: int | None, first: str) -> bytes:
         holders = self._holders
-        inquiry = Inquiry(lambda n: holders[n].read_chunk(digest), list(holders), 1, self._silence)
+        names = sorted(holders, key=first.__ne__) if first else list(holders)
+        inquiry = Inquiry(
+            lambda name: holders[name].read_chunk(digest, start, stop), names, 1, self._silence
+        )
         await inquiry.start(self._timeout)
         for name in [name for name in holders if name in inquiry.open]:
             holders[name] = holders.pop(name)
@@ -125,29 +153,25 @@ class ChunkSource:
         raise MissingChunks((digest,))
 
 
-PIECE_BYTES = 128 * 1024
+PIECE_BYTES = 256 * 1024
 """Bytes that a client gets at a time."""
 
 Keep = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
 class ChunkSender:
-    """A chunk of at most `size` bytes that a client reads in pieces.
+    """A span of a chunk that a client reads in pieces. It has `size` bytes.
 
-    `fetch` gets the whole chunk from a node that has it. If the owners do not keep the chunk yet,
-    `keep` has them do so. It returns what they lack.
+    If the owners do not keep the chunk yet, `keep` has them do so. It returns what they lack.
     """
 
     def __init__(
-        self,
-        budget: MemoryBudget,
-        size: int,
-        fetch: Callable[[], Deferred[bytes]],
-        keep: Keep | None = None,
+        self, budget: MemoryBudget, origin: ChunkOrigin, span: ChunkSpan, keep: Keep | None = None
     ) -> None:
         self._budget = budget
-        self._size = size
-        self._fetch = fetch
+        self._origin = origin
+        self._span = span
+        self.size = span.stop - span.start
         self._keep = keep
         self._is_kept = keep is None
         self._room: MemoryLease | None = None
@@ -156,23 +180,26 @@ class ChunkSender:
 
     def fetch_ahead(self) -> None:
         """Begin to fetch the chunk, if there is memory that no other request waits for."""
-        self._room = self._budget.try_take(self._size)
+        self._room = self._budget.try_take(self.size)
         if self._room is not None:
             self._coming = self._fetch()
             self._budget.lend(self._make_room)
 
     async def read(self, start: int, stop: int) -> bytes:
-        """Return the bytes from `start` up to `stop`. Raises `Overloaded` if memory is short."""
+        """Return some bytes of the span. Raises `Overloaded` if memory is short."""
         self._budget.recall(self._make_room)
         if self._data is None:
             if self._coming is None:
-                self._room = await self._budget.take(self._size)
+                self._room = await self._budget.take(self.size)
                 self._coming = self._fetch()
             self._data = await self._coming
             self._coming = None
         piece = self._data[start:stop]
         self._budget.lend(self._make_room)
         return piece
+
+    def _fetch(self) -> Deferred[bytes]:
+        return Deferred.fromCoroutine(self._origin.fetch(self._span))
 
     def drop(self) -> bool:
         """Drop the chunk if that is safe. Return False if it is not, or not yet."""
@@ -186,7 +213,7 @@ class ChunkSender:
         chunk. The budget calls this again as long as it needs memory.
         """
         keep, self._keep = self._keep, None
-        if self._is_kept:
+        if self._is_kept or self._room is None:
             self.release_memory()
         elif keep is not None:
             Deferred.fromCoroutine(keep()).addCallback(self._asked)
@@ -217,9 +244,9 @@ class PauseWatch:
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
         self._patience_s = PAUSE_S
-        self._chunks: tuple[ChunkSender | None, ...] = ()
+        self._chunks: tuple[ChunkSender, ...] = ()
 
-    def begin(self, piece: bytes, *chunks: ChunkSender | None) -> bytes:
+    def begin(self, piece: bytes, *chunks: ChunkSender) -> bytes:
         """Begin to wait until the client has taken a piece, and return the piece."""
         self._chunks = chunks
         self._budget.watch(self._paused, self._patience_s)
@@ -230,9 +257,42 @@ class PauseWatch:
         self._budget.unwatch(self._paused)
 
     def _paused(self) -> bool:
-        kept = [chunk for chunk in self._chunks if chunk is not None and not chunk.drop()]
+        kept = [chunk for chunk in self._chunks if not chunk.drop()]
         if kept:
             self._budget.watch(self._paused)
         else:
             self._patience_s *= 4
         return not kept
+
+
+async def send_spans(
+    spans: ChunkSpans, origin: ChunkOrigin, lease: ChunkLease, budget: MemoryBudget
+) -> AsyncGenerator[bytes, None]:
+    """Yield the bytes of the spans in pieces. `lease` is for their chunks, and not acquired yet."""
+    count, pause = len(spans), PauseWatch(budget)
+    if not count:
+        return
+    chunk = ahead = ChunkSender(budget, origin, spans[0], lease.acquire if count == 1 else None)
+    try:
+        if count > 1:
+            ahead.fetch_ahead()
+            # If no keeper has a chunk, look for it now. If it is gone, the client then gets an
+            # error instead of half a file.
+            for digest in (await lease.acquire())[:1]:
+                await origin.fetch(spans[spans.digests.index(digest)])
+        for done in range(count):
+            lease.read, chunk = done, ahead
+            if done + 1 < count:
+                ahead = ChunkSender(budget, origin, spans[done + 1])
+                ahead.fetch_ahead()
+            for at in range(0, chunk.size, PIECE_BYTES):
+                piece = await chunk.read(at, at + PIECE_BYTES)
+                if at + PIECE_BYTES >= chunk.size:
+                    chunk.release_memory()
+                yield pause.begin(piece, chunk, ahead)
+                pause.end()
+    finally:
+        pause.end()
+        lease.release()
+        chunk.release_memory()
+        ahead.release_memory()

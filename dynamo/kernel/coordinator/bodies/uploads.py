@@ -1,18 +1,15 @@
-"""Transfer of file contents: from the client to the replicas, and back.
+"""Uploads: the contents of files on their way from the client to the replicas.
 
-**Uploads.** A body of up to `INLINE_MAX` bytes is stored inside the record. A larger one is cut
-into chunks of `CHUNK_BYTES`, named by their BLAKE3 digest. Each chunk goes to all targets while the
-next one arrives (`dynamo.kernel.coordinator.bodies.chunk_fan_out`).
-
-**Downloads.** Chunks are sent one after the other, each from any node that has it and verified
-against its digest. The next chunk is fetched while the client reads the present one.
+A body of up to `INLINE_MAX` bytes is stored inside the record. A larger one is cut into chunks of
+`CHUNK_BYTES`, named by their BLAKE3 digest. Each chunk goes to all targets while the next one
+arrives (`dynamo.kernel.coordinator.bodies.chunk_fan_out`).
 
 All chunks in memory share one `MemoryBudget`.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack, suppress
 from random import Random
 from typing import Any, NamedTuple
@@ -20,20 +17,11 @@ from typing import Any, NamedTuple
 import attrs
 import msgspec
 from blake3 import blake3
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
-from dynamo.kernel.coordinator.bodies.downloads import (
-    PIECE_BYTES,
-    SILENT_S,
-    ChunkLease,
-    ChunkSender,
-    ChunkSource,
-    Keep,
-    PauseWatch,
-)
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkLease, ChunkSource
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.documents import make_documents
@@ -142,7 +130,7 @@ class StreamedBody:
 
 @attrs.define(eq=False)
 class BodyTransfer:
-    """The part of a node that receives and sends file contents for its clients."""
+    """The part of a node that receives file contents from its clients."""
 
     view: ClusterView
     clock: IReactorTime
@@ -273,7 +261,7 @@ class BodyTransfer:
         if len(stored.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in stored.holders]
-        source, spread = self._source(holders), self._fan_out(targets, write)
+        source, spread = self.source(holders), self._fan_out(targets, write)
         lease = ChunkLease(spread.upload.hex(), stored.chunks, holders, self.clock)
         is_kept = False
 
@@ -282,7 +270,7 @@ class BodyTransfer:
             if not is_kept:  # Their file may be deleted before all chunks are copied.
                 is_kept = True
                 await lease.acquire()
-            return await source.fetch(digest)
+            return await source.fetch_whole(digest)
 
         try:
             await spread.share(stored.chunks, fetch, self.timeout)
@@ -296,68 +284,9 @@ class BodyTransfer:
         draft = _draft(upload, write, stored.size, stored.etag, **chunks)
         return ReceivedBody(draft, targets.names, spread.upload)
 
-    async def send(
-        self,
-        version: Version,
-        start: int,
-        stop: int,
-        holders: Sequence[Replica],
-        keepers: Sequence[Replica] = (),
-    ) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes from `start` up to `stop` of a version, each piece verified.
-
-        Chunks come from `holders`. The `keepers` do not delete them before the download ends.
-        """
-        if not version.chunk_size:
-            yield version.body[start:stop]
-            return
-        spans = version.spans(start, stop)
-        needed = tuple(version.chunks[number] for number, _, _ in spans)
-        lease = ChunkLease(self.rng.randbytes(12).hex(), needed, keepers, self.clock)
-        source, pause = self._source(holders), PauseWatch(self.budget)
-        chunk: ChunkSender | None = None
-        ahead: ChunkSender | None = None
-        if len(needed) == 1 and keepers:
-            ahead = self._outgoing(version, spans[0][0], source, lease.acquire)
-        try:
-            if len(needed) > 1 and keepers:
-                ahead = self._outgoing(version, spans[0][0], source)
-                ahead.fetch_ahead()
-                # If no keeper has a chunk, look for it now. If it is gone, the client then gets an
-                # error instead of half a file.
-                for digest in (await lease.acquire())[:1]:
-                    await source.fetch(digest)
-            for done, (number, low, high) in enumerate(spans, 1):
-                lease.read = done - 1
-                chunk = ahead or self._outgoing(version, number, source)
-                if done < len(spans):
-                    ahead = self._outgoing(version, spans[done][0], source)
-                    ahead.fetch_ahead()
-                for at in range(low, high, PIECE_BYTES):
-                    end = min(at + PIECE_BYTES, high)
-                    yield pause.begin(await chunk.read(at, end), chunk, ahead)
-                    pause.end()
-                chunk.release_memory()
-        finally:
-            pause.end()
-            lease.release()
-            for left in (chunk, ahead):
-                if left is not None:
-                    left.release_memory()
-
-    def _source(self, holders: Sequence[Replica]) -> ChunkSource:
+    def source(self, holders: Sequence[Replica]) -> ChunkSource:
+        """Return the source of chunks that asks `holders`, in this order."""
         return ChunkSource(holders, self._silence, self.timeout)
-
-    def _outgoing(
-        self, version: Version, number: int, source: ChunkSource, keep: Keep | None = None
-    ) -> ChunkSender:
-        """Return a chunk for the client. `ChunkSender` explains `keep`."""
-        digest = version.chunks[number]
-
-        def fetch() -> Deferred[bytes]:
-            return Deferred.fromCoroutine(source.fetch(digest))
-
-        return ChunkSender(self.budget, version.chunk_size, fetch, keep)
 
 
 def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) -> Version:

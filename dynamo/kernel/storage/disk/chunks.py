@@ -14,12 +14,15 @@ A chunk is the file `xx/DIGEST`, where `xx` are the first two hex digits of its 
 in `tmp/` by write, fsync, rename, and fsync of the directory. Pillai et al., "All file systems are
 not created equal" (2014), say why each step is needed. `delete` does not sync. If a deleted chunk
 comes back after a crash, `dynamo.kernel.repair.chunk_sweep.ChunkSweep` removes it.
+
+`dynamo.kernel.storage.disk.chunk_files` says what is in the file.
 """
 
 from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -29,6 +32,7 @@ from blake3 import blake3
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
+from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.files import (
     BAD_SECTOR,
     bytes_free,
@@ -67,15 +71,20 @@ class Chunks(Protocol):
     """True while the store may not know all chunks that files need, or may name missing ones
     (`dynamo.kernel.repair.chunk_audit`). No chunk counts as left over meanwhile."""
 
-    def write(self, digest: bytes, data: bytes) -> Deferred[None]:
+    before_compressing: Callable[[], Deferred[None]] | None
+    """If this is set, new chunks may be compressed. It is awaited before the first one is."""
+
+    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
         """Store a chunk durably, if it is not there yet.
 
         The Deferred fails with `Corrupt` if `data` does not match `digest`, and with `StorageFull`
-        if there is no room.
+        if there is no room. `is_verified` says that the caller has computed one from the other.
         """
 
-    def read(self, digest: bytes) -> Deferred[bytes]:
-        """Return the bytes of a chunk.
+    def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        """Return the bytes of a chunk, or those from `start` up to `stop`.
+
+        Damage outside that range may go unnoticed.
 
         The Deferred fails with `MissingChunks` if the chunk is not there. It fails with `Corrupt`
         if the chunk is corrupt, and the chunk is then removed. Another `StorageFault` means that
@@ -174,6 +183,8 @@ class FileChunks:
         ]
         self._unclaimed = os.path.join(self._directory, UNCLAIMED)
         self.is_doubted = False
+        self.before_compressing: Callable[[], Deferred[None]] | None = None
+        self._compresses = False
         self._numbers = count()
         self._used = 0
         self._adding = threading.Lock()
@@ -202,11 +213,22 @@ class FileChunks:
                 if (digest := _named_by(name)) is not None and not self.has(digest):
                     os.rename(os.path.join(self._unclaimed, name), self._path(digest))
 
-    def write(self, digest: bytes, data: bytes) -> Deferred[None]:
-        return self._run(partial(self._write, digest, data))
+    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
+        write = partial(self._write, digest, data, is_verified)
+        if self.before_compressing is None or self._compresses:
+            return self._run(write)
+        begun = Deferred.fromCoroutine(self._begin_compressing(digest, data))
+        return begun.addCallback(lambda _: self._run(write))
 
-    def read(self, digest: bytes) -> Deferred[bytes]:
-        return self._run(partial(self._read, digest))
+    async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
+        """Compress chunks from now on, if this one is worth it."""
+        assert self.before_compressing is not None
+        if await self._run(partial(chunk_files.compress, digest, data)) is not None:
+            await self.before_compressing()
+            self._compresses = True
+
+    def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
+        return self._run(partial(self._read, digest, start, stop))
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._run(partial(self._names, first))
@@ -244,8 +266,9 @@ class FileChunks:
     def bytes_used(self) -> int:
         return self._used
 
-    def _write(self, digest: bytes, data: bytes) -> None:
-        verify(digest, data)
+    def _write(self, digest: bytes, data: bytes, is_verified: bool) -> None:
+        if not is_verified:
+            verify(digest, data)
         try:
             self.folders.check()
             try:
@@ -259,8 +282,7 @@ class FileChunks:
 
     def _store(self, digest: bytes, data: bytes) -> None:
         shelf = self._shelves[digest[0]]
-        if not _holds(self._path(digest), data):
-            self._check_room(len(data))
+        if not _holds(self._path(digest), digest, data):
             self._place(shelf, digest, data)
         shelf.sync()
 
@@ -268,26 +290,31 @@ class FileChunks:
         """Write the chunk's file, complete or not at all."""
         path = self._path(digest)
         temp = os.path.join(self._temp, f"{os.path.basename(path)}.{next(self._numbers)}")
+        compressed = chunk_files.compress(digest, data) if self._compresses else None
+        stored = compressed or data
+        self._check_room(len(stored))
         try:
-            write_durably(temp, data)
+            write_durably(temp, stored)
+            if compressed is None:
+                chunk_files.note_checksums(temp, digest, data)
             with shelf.naming:
                 replaced = _size(path) or 0
                 shelf.rename(temp, path, digest)
-                self._add(digest, len(data) - replaced)
+                self._add(digest, len(stored) - replaced)
         except BaseException:
             if os.path.exists(temp):
                 os.unlink(temp)
             raise
 
-    def _read(self, digest: bytes) -> bytes:
+    def _read(self, digest: bytes, start: int, stop: int | None) -> bytes:
         path = self._path(digest)
         try:
             try:
-                return verify(digest, _bytes_of(path))
+                return _read_file(path, digest, start, stop)
             except Corrupt:
                 # A writer may have repaired the chunk since. With the lock held, none can.
                 with self._shelves[digest[0]].naming:
-                    return self._verify_or_set_aside(digest, path)
+                    return self._verify_or_set_aside(digest, path)[start:stop]
         except FileNotFoundError:
             raise MissingChunks((digest,)) from None
         except OSError as error:
@@ -298,7 +325,7 @@ class FileChunks:
 
     def _verify_or_set_aside(self, digest: bytes, path: str) -> bytes:
         try:
-            return verify(digest, _bytes_of(path))
+            return _read_file(path, digest)
         except Corrupt:
             size = _size(path) or 0
             with suppress(OSError):  # Otherwise it stays until a good copy replaces it.
@@ -355,9 +382,24 @@ class FileChunks:
                 self._used += change
 
 
-def _bytes_of(path: str) -> bytes:
-    with open(path, "rb", buffering=0) as file:
-        return file.readall()
+def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None) -> bytes:
+    """Return verified bytes of a chunk's file. Raises `Corrupt` and `OSError`.
+
+    If its checksums are missing or wrong, it gets new ones. So the scrub gives them to the files of
+    earlier releases.
+    """
+    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if stop is not None and (found := chunk_files.read_range(handle, digest, start, stop)):
+            return found
+        with open(handle, "rb", buffering=0, closefd=False) as file:
+            stored = file.readall()
+        data = verify(digest, chunk_files.content_of(digest, stored))
+        if data is stored and (stop is not None or chunk_files.lacks_checksums(handle)):
+            chunk_files.note_checksums(handle, digest, data)
+        return data[start:stop]
+    finally:
+        os.close(handle)
 
 
 def _move(path: str, folder: str) -> None:
@@ -371,12 +413,11 @@ def _write_fault(error: OSError) -> StorageFault:
     return StorageFault(f"A chunk cannot be written: {error.strerror}.")
 
 
-def _holds(path: str, data: bytes) -> bool:
-    """Return True if the file has exactly these bytes. If not, the chunk has to be written
-    again."""
+def _holds(path: str, digest: bytes, data: bytes) -> bool:
+    """Return True if the file stands for exactly these bytes. If not, it is written again."""
     try:
         with open(path, "rb", buffering=0) as file:
-            return file.readall() == data
+            return chunk_files.content_of(digest, file.readall()) == data
     except OSError:
         return False
 
