@@ -12,7 +12,8 @@ merging it twice changes nothing. The version gets its dot in one of two ways:
   and the first answer is used.
 
 In a bucket with `conflicts: latest` the version with the highest stamp wins. There the entry node
-first asks most owners for their highest stamp, and takes a higher one.
+first asks most owners for their highest stamp, and takes a higher one. An owner with few writes
+also reserves a dot for itself there, so that its client waits for one sync instead of two.
 """
 
 from __future__ import annotations
@@ -46,6 +47,10 @@ from dynamo.log import make_logger
 RENEWAL_S = 60.0
 """Least seconds between two new actor names that a node takes because too many dots are open."""
 
+FEW_WRITES = 4
+"""While a node coordinates at most so many writes, their clients wait for the disks and not for the
+processor."""
+
 log = make_logger()
 
 
@@ -68,6 +73,8 @@ class WriteCoordinator:
     retries: ClientRetries = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
     """Time at which the node last took a new actor name because too many dots were open."""
+    _writes: int = 0
+    """The writes whose clients wait for an answer."""
 
     def __attrs_post_init__(self) -> None:
         self.reader = ReadCoordinator(self.replication)
@@ -85,6 +92,7 @@ class WriteCoordinator:
             await self.older.shut_out("this kind of file")
         stamp = replication.stamps.tick(after=order.after)
         since = replication.in_flight.enter()
+        self._writes += 1
         try:
             if order.draft is None and order.context is None and not quorum.keeps_latest:
                 order = await self._with_shown_context(order)
@@ -104,7 +112,8 @@ class WriteCoordinator:
                 if found.record.has_write(order.write):
                     return await self.retries.earlier_answer(order, preference, since, found)
             names = self._nodes_for_dot(order, preference)
-            if names and names[0] == replication.view.name:
+            gives_dot = names and names[0] == replication.view.name
+            if gives_dot and self._is_stored_first(order, preference):
                 return await self._store(order, preference, stamp, since, names[1:])
             return await self._publish(order, preference, stamp, since, names)
         except OtherTryStored:
@@ -113,6 +122,7 @@ class WriteCoordinator:
                 raise NotReady("Another try of this request is being stored. Try again.") from None
             return await self.retries.earlier_answer(order, preference, since, found)
         finally:
+            self._writes -= 1
             replication.in_flight.leave(since)
 
     async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
@@ -153,6 +163,16 @@ class WriteCoordinator:
             names.remove(me)
             names.insert(0, me)
         return names
+
+    def _is_stored_first(self, order: WriteOrder, preference: PreferenceList) -> bool:
+        """Return True if this node's own dot is stored, and False if it is reserved.
+
+        With a reserved dot all disks sync at the same time, but the node has more work. Where
+        siblings are kept, it would also double the actors in the contexts that clients carry.
+        """
+        quorum = order.quorum
+        gains = quorum.keeps_latest and quorum.w > 1 and preference.all_healthy
+        return not gains or self._writes > FEW_WRITES
 
     async def _store(
         self,
@@ -292,7 +312,7 @@ class WriteCoordinator:
         raise QuorumNotMet("write", 0, quorum.w, str(error or "no node answered"))
 
     async def reserve(self, op: Reserve) -> ReserveReply:
-        """Reserve a dot for a write that another node coordinates. This handles `Reserve`.
+        """Reserve a dot for a write that is published before it is stored. This handles `Reserve`.
 
         Raises `NotReady` if this node has no actor name yet.
         """

@@ -1,8 +1,8 @@
-"""Dots that a node reserves for writes of other nodes.
+"""Dots that a node reserves for writes that it has not stored yet.
 
-The node that a client talks to publishes the new version itself. If it cannot use a dot of its own
-(`dynamo.kernel.coordinator.writes`), it first asks an owner to reserve one. The owner remembers
-this dot as *open* until the version has arrived.
+The node that a client talks to publishes the new version itself. Unless it stores the version
+first (`dynamo.kernel.coordinator.writes`), it asks an owner to reserve a dot, which may be itself.
+The owner remembers this dot as *open* until the version has arrived.
 
 Three rules prevent lost versions:
 

@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.errors import BadRequest, NotReady, QuorumNotMet, StorageFull
+from dynamo.kernel.coordinator.writes import FEW_WRITES
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.transfer import TELL_AGAIN_S
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
@@ -44,6 +45,26 @@ def test_a_write_is_answered_after_w_acknowledgements() -> None:
     assert cluster.clock.seconds() - before < 0.05
     assert len(cluster.put("n1", "k", options={"w": 3}).replicas) == 3
     assert cluster.clock.seconds() - before > 0.2
+
+
+def test_a_lone_write_does_not_wait_for_the_disk_of_its_entry_node() -> None:
+    """The node crashes without the version, and does not give its dot to the next one."""
+    cluster = TestCluster(3, conflicts="latest")
+    cluster.put("n1", "other")
+    cluster.nodes["n1"].records.committer.submit = lambda *_, **__: Deferred()
+    first = cluster.put("n1", "k", b"first")
+    assert set(first.replicas) == {"n2", "n3"}
+    assert not cluster.restart("n1").owned("k").has_history()
+    assert cluster.put("n1", "k", b"second").version.id != first.version.id
+    assert cluster.bodies("n2", "k") == [b"second"]
+
+
+def test_a_node_with_many_writes_reserves_no_dots_for_itself() -> None:
+    cluster = TestCluster(3, conflicts="latest")
+    cluster.link("n1", "n2").delay = 0.01
+    writes = [cluster.begin(cluster.put_later("n1", f"k{n}")) for n in range(FEW_WRITES + 3)]
+    actors = [cluster.wait(write).version.actor for write in writes]
+    assert [actor == "n1" for actor in actors] == [False] * FEW_WRITES + [True] * 3
 
 
 def test_a_fallback_keeps_the_copy_of_a_dead_owner_with_a_hint() -> None:
