@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent
 PROBE = """
 import importlib, os
@@ -32,6 +34,7 @@ def draw(folder, *options, **variables):
     return [line for line in output.splitlines() if "example " in line]
 
 
+@pytest.mark.long
 def test_only_the_long_run_draws_new_examples(tmp_path):
     usual = draw(tmp_path)
     assert len(usual) == 200

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.browser.conftest import Open
 from tests.support.served_cluster import ServedCluster
 
@@ -9,6 +11,7 @@ OPEN_ALL = "document.querySelectorAll('.route > summary').forEach(each => each.c
 UNFOLD = "document.querySelectorAll('.operation details').forEach(each => { each.open = true; })"
 
 
+@pytest.mark.long
 def test_each_operation_can_be_found_and_opened(show: Open) -> None:
     page = show(ServedCluster(1), "api", width=400)
     page.wait_for_text("/create/file/")

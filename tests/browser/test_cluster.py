@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.made_up_cluster import MadeUpCluster
@@ -125,6 +127,7 @@ def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open) -> None:
     assert members(cluster)["n1"] == "leaving"
 
 
+@pytest.mark.long
 def test_nodes_that_cannot_be_removed_are_to_be_replaced(show: Open) -> None:
     """Too few others would be left for all copies."""
     for count, verb in ((4, "replace"), (5, "remove")):

@@ -69,6 +69,7 @@ def complete(store: ScriptedNode, words: str) -> list[str]:
     return [line.removeprefix("plain,") for line in told.splitlines() if line]
 
 
+@pytest.mark.long
 def test_names_from_the_cluster_complete_a_line(store: ScriptedNode) -> None:
     store.fill({}, "music")
     store.fill({"2026/cat": b"", "2027": b"", "2026/$(reboot)": b"", "2026/a b": b""})

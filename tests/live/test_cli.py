@@ -45,6 +45,7 @@ async def dynamo(
     return done
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred  # type: ignore[untyped-decorator]
 async def test_files_survive_a_killed_node(cluster: Cluster, tmp_path: Path) -> None:
     source = tmp_path / "source"

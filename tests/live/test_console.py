@@ -265,6 +265,7 @@ async def test_a_whole_folder_is_deleted_and_nothing_else(files: Files) -> None:
     assert await files.keys() == ["new", "older"]
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_the_open_folder_shows_what_others_store(files: Files) -> None:
     files.open()

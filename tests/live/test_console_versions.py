@@ -156,6 +156,7 @@ async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, bro
     page.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_each_setting_says_what_it_does_and_does_it(node, browser):
     owner = await Owner(node, f"{BUCKET}2").begin()

@@ -79,6 +79,7 @@ def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     assert path.encode() in (one.folder / "tapped").read_bytes()
 
 
+@pytest.mark.long
 def test_one_command_adds_a_node_to_a_cluster_without_a_secret(
     machines: tuple[Machine, Machine],
 ) -> None:

@@ -72,6 +72,7 @@ def test_an_option_of_twistd_behind_the_plugin_gives_one_line_of_error(tmp_path:
     assert "options of twistd come before the word dynamo" in done.stderr
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_node_serves_each_new_client_on_a_system_with_less_than_linux(
     tmp_path: Path,

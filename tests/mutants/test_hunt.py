@@ -22,6 +22,7 @@ def do(what: Hunt) -> Kill:
     return Kill(what.name, "caught", 1, what.seeds[0], "I1", "text", os.getpid())
 
 
+@pytest.mark.long
 def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     """This also holds for hunts that raise an error, are killed or never end."""
     names = ["a", "raises", "dies", "b", "loops", "c"]

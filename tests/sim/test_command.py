@@ -60,6 +60,7 @@ def test_a_seed_gives_the_same_trace_in_every_process_and_after_other_seeds() ->
     assert [line for line in told[0] if line[2] == ":"] == lines
 
 
+@pytest.mark.long
 def test_a_trace_shows_starts_faults_members_clients_and_the_end() -> None:
     lines: list[str] = []
     plan = running.plan(SEED, size=3, seconds=10.0)
@@ -215,6 +216,7 @@ def test_a_failed_seed_is_printed_at_once(monkeypatch: Any, capsys: Any) -> None
     assert told == ["seed 8 failed\n"]
 
 
+@pytest.mark.long
 def test_ctrl_c_prints_the_results_so_far() -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "dynamo.sim", "--seeds", "5000", "--jobs", "2"],

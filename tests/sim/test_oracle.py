@@ -126,6 +126,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert first.tally == second.tally
 
 
+@pytest.mark.long
 def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def begin(self: ReplicaFanOut, record: Any, is_stored: bool = False) -> None:
         self.record, self.acks = record, {self._replication.view.name: record.context}

@@ -79,6 +79,7 @@ def test_a_wrong_clock_is_reported_by_all_nodes() -> None:
     assert ("clock_off", "n2") in world.node("n2").self_check._told
 
 
+@pytest.mark.long
 def test_blocked_datagrams_are_reported_unless_a_flood_explains_them(monkeypatch: Any) -> None:
     world = world_of()
     ends = [world.network.names[name] for name in ("n1", "n2")]
@@ -148,6 +149,7 @@ def test_a_new_node_on_a_full_disk_says_once_why_it_does_not_join() -> None:
     assert told(world, "n3") == {}
 
 
+@pytest.mark.long
 def test_two_nodes_of_a_zone_that_die_together_are_reported() -> None:
     """All nodes are in one zone here. After a restart, a node does not know when they died."""
     world = world_of(5)

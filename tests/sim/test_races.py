@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from dynamo.sim.clients.races import EXACT, WEIGHTS, Races
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
@@ -46,6 +48,7 @@ def test_clients_win_lose_and_give_up_and_one_order_explains_it():
         assert outcome.operations[told]
 
 
+@pytest.mark.long
 def test_the_oracle_notices_several_winners():
     creates = [
         Operation(number=n, at=0, client=n, kind="create_if", entry=name, bucket="exact", key="k")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import attrs
+import pytest
 
 from dynamo.sim import run as running
 from dynamo.sim.faults.faults import draw_changes
@@ -51,6 +52,7 @@ def test_a_removed_node_that_comes_back_is_refused() -> None:
     assert done.faults == {"remove": 1, "rejoin": 1}
 
 
+@pytest.mark.long
 def test_no_change_leaves_fewer_than_three_nodes() -> None:
     done = changed(
         fault("leave", "n1"), fault("leave", "n2"), fault("remove", "n3", at=1.5), seconds=20.0

@@ -20,7 +20,9 @@ ALL = 70
 """The number of seeds that have every kind of fault, in two simulated hours."""
 
 
-@pytest.mark.parametrize("seed", FEW)
+@pytest.mark.parametrize(
+    "seed", [FEW[0], *(pytest.param(s, marks=pytest.mark.long) for s in FEW[1:])]
+)
 def test_a_seed_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed(seed)
     assert [violation.text for violation in outcome.tally.violations] == []

@@ -73,6 +73,7 @@ def test_a_dead_member_can_be_removed_while_another_recovers_its_disk() -> None:
     check(world, expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("apart", [0.0, 8.0])
 def test_a_removal_ends_although_all_nodes_are_restarted(apart: float) -> None:
     """They restart at once or one after another.

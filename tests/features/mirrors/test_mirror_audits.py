@@ -137,6 +137,7 @@ def refusing(habit):
     return refused, tries
 
 
+@pytest.mark.long
 def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusing, monkeypatch):
     monkeypatch.setattr(service, "PAGE_MAX", 4)
     monkeypatch.setattr(worker, "REFUSED_SHARES", 3)
@@ -156,6 +157,7 @@ def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusi
     assert there.contents() == here.contents()
 
 
+@pytest.mark.long
 def test_a_large_refused_file_is_sent_ever_more_rarely(other_sites, refusing):
     (here, there), (refused, tries) = other_sites, refusing
     refused.add("large")

@@ -186,6 +186,7 @@ def test_a_bucket_that_keeps_versions_keeps_those_that_the_original_has_lost():
     assert [each[2] for each in there.everything()] == [b"second", b"first"]
 
 
+@pytest.mark.long
 def test_the_bandwidth_is_limited_and_an_interrupted_file_goes_on(differing, monkeypatch):
     here, there = make_sites(1, 1)
     body = put_in_parts(here, "large", [8 * MIB, 8 * MIB])
@@ -217,6 +218,7 @@ def test_a_large_file_holds_up_no_change_of_a_small_one():
     assert (there.get("small").body, there.get("large").status) == (b"new", 404)
 
 
+@pytest.mark.long
 def test_a_file_that_is_replaced_while_it_is_sent_leaves_no_upload(differing):
     here, there = make_sites(1, 1)
     put_in_parts(here, "large", [5 * MIB, 5 * MIB])
@@ -297,7 +299,7 @@ CIRCLES = {
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, 2, 5, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 42))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 42))]
 )
 def test_clusters_that_all_write_and_delete_end_equal_and_fall_silent(seed):
     rng, links = Random(seed), list(CIRCLES.values())[seed % 3]

@@ -70,6 +70,7 @@ def test_the_next_version_becomes_current_if_the_newest_is_deleted() -> None:
     assert bucket.page().versions == ()
 
 
+@pytest.mark.long
 def test_the_newest_version_is_found_quickly_behind_many_that_were_deleted() -> None:
     bucket = VersionedBucket()
     ids = [bucket.put("k", b"%d" % i) for i in range(201)]

@@ -188,6 +188,7 @@ def random_read(seed: int, *, from_disk: bool) -> tuple[object, float]:
     return shown, cluster.clock.seconds() - began
 
 
+@pytest.mark.long
 @settings(max_examples=examples(400), deadline=None)
 @given(seed=st.integers(0, 1 << 32))
 @example(seed=2281)  # The time is up before any other node answers.

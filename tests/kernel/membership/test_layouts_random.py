@@ -112,6 +112,7 @@ def test_random_failures_end_in_one_ring(seed: int) -> None:
         story.end()
 
 
+@pytest.mark.long
 def test_the_random_events_do_change_the_ring() -> None:
     """Otherwise the test above would prove nothing."""
     versions = []

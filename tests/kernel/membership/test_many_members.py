@@ -41,6 +41,7 @@ def count_requests(cluster: GossipCluster, since: int) -> Counter[str]:
     return Counter(islice(kinds, since, None))
 
 
+@pytest.mark.long
 def test_a_joining_node_costs_a_few_requests_for_each_member() -> None:
     """The new node and each member ask each other once or twice. Each layout is sent to every
     member once in each phase of Paxos."""
@@ -120,6 +121,7 @@ def test_a_joining_node_is_added_only_if_it_uses_the_current_layout() -> None:
     assert peers.joiners(there) == {}
 
 
+@pytest.mark.long
 def test_news_of_one_member_does_not_check_all_members() -> None:
     cluster = GossipCluster()
     n1, *_ = cluster.form(*MANY)

@@ -271,7 +271,7 @@ def test_the_model_does_purge_tombstones() -> None:
     assert sum(town.buried > 0 for town in towns) > 20
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("care", sorted(CARE))
 def test_each_precaution_is_needed(care: str) -> None:
     """Without it, a deleted version comes back. So the model can notice such a fault."""
