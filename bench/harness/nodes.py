@@ -253,7 +253,9 @@ def start_nodes(
     if keys or tls:
         more += f"access: {'keys' if keys else 'open'}\n"
     if tls:
-        more += _write_certificate(folder)
+        cert, key = folder / "cert.pem", folder / "key.pem"
+        write_certificate(cert, key)
+        more += f"tls: {{cert: {cert}, key: {key}}}\n"
         variables["DYNAMO_CLUSTER_SECRET"] = SECRET
     ports = [(free_port(), free_port()) for _ in range(count)]
     seeds = [cluster for _, cluster in ports]
@@ -291,13 +293,12 @@ def start_nodes(
     return nodes
 
 
-def _write_certificate(folder: Path) -> str:
-    """Let `openssl` make a certificate for loopback. Return the setting that names its files."""
-    cert, key = folder / "cert.pem", folder / "key.pem"
+def write_certificate(cert: Path, key: Path, *addresses: str) -> None:
+    """Let `openssl` make a certificate for loopback and for further addresses."""
+    names = ",".join(f"IP:{address}" for address in ("127.0.0.1", *addresses))
     command = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=bench"
-    more = ["-addext", "subjectAltName=IP:127.0.0.1", "-out", str(cert), "-keyout", str(key)]
+    more = ["-addext", f"subjectAltName={names}", "-out", str(cert), "-keyout", str(key)]
     subprocess.run([*command.split(), *more], check=True, capture_output=True)
-    return f"tls: {{cert: {cert}, key: {key}}}\n"
 
 
 def _has_spread(node: Process, members: int) -> bool:

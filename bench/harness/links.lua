@@ -1,0 +1,36 @@
+-- A script for wrk that sends signed links, which are the lines of a file. It needs one thread:
+--
+--     wrk --threads 1 --script links.lua URL -- METHOD FILE BYTES SEED
+--
+-- A PUT sends so many new bytes to the next link. A GET takes any link. If BYTES is not 0, it asks
+-- for 16 KiB at a random place of a file of that size. wrk does not send the first request.
+
+local RANGE = 16384
+local method, size, head, rest
+local links, count = {}, 0
+
+function init(arguments)
+   method, size = arguments[1], tonumber(arguments[3])
+   for link in io.lines(arguments[2]) do links[#links + 1] = link end
+   math.randomseed(tonumber(arguments[4]))
+   local bytes = {}
+   for i = 1, method == "PUT" and size - 16 or 0 do bytes[i] = string.char(math.random(0, 255)) end
+   head, rest = " HTTP/1.1\r\nHost: " .. wrk.headers["Host"] .. "\r\n", table.concat(bytes)
+end
+
+function request()
+   if method == "PUT" then
+      count = count + 1
+      local line = "PUT " .. assert(links[count], "more requests than links") .. head
+      return line .. ("Content-Length: %d\r\n\r\n%016d"):format(size, count) .. rest
+   end
+   local first = size > 0 and math.random(0, size - RANGE)
+   local range = first and ("Range: bytes=%d-%d\r\n"):format(first, first + RANGE - 1) or ""
+   return "GET " .. links[math.random(#links)] .. head .. range .. "\r\n"
+end
+
+function done(summary)
+   local errors = summary.errors
+   local failed = errors.connect + errors.read + errors.write + errors.status + errors.timeout
+   io.write(string.format("%d %d %d\n", summary.requests, failed, summary.duration))
+end

@@ -1,0 +1,150 @@
+"""Everyday jobs for any store that speaks S3. Each PUT has new bytes, because this store keeps
+equal content only once."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote
+
+from bench.harness.costs import SETTLE_S
+from bench.harness.nodes import KIB, MIB
+from bench.harness.report import say
+from bench.harness.stores import Store
+
+SCRIPT = Path(__file__).with_name("links.lua")
+LARGE, PART = 256 * MIB, 8 * MIB
+FILES, FOLDERS = 10_000, 100
+
+
+class Price(NamedTuple):
+    """Milliseconds for one unit of a job: of the clients' time, and of the CPU of all servers."""
+
+    wall: float
+    cpu: float
+
+
+Job = Callable[[Store, str, int], Iterator[tuple[str, Price]]]
+"""Takes a store, an unused prefix of keys, and the seconds of each load. Yields named prices."""
+
+
+def _price(store: Store, units: int, work: Callable[[], object]) -> Price:
+    os.sync()
+    cpu, began = store.cpu(), time.monotonic()
+    work()
+    wall = time.monotonic() - began
+    time.sleep(SETTLE_S)
+    return Price(wall / units * 1e3, (store.cpu() - cpu) / units * 1e3)
+
+
+def _load(
+    store: Store, method: str, keys: Sequence[str], size: int, clients: int, seconds: int
+) -> tuple[int, Price]:
+    """Let wrk send requests. Return the number of good answers, and the price of one."""
+    file = store.folder / "links"
+    file.write_text("".join(f"{store.link(method, key)}\n" for key in keys))
+    wrk = ["wrk", "-t1", f"-c{clients}", f"-d{seconds}s", "--timeout=30s", "-s", str(SCRIPT)]
+    arguments = [store.url, "--", method, str(file), str(size), str(random.getrandbits(30))]
+    os.sync()
+    cpu = store.cpu()
+    told = subprocess.check_output([*wrk, *arguments], text=True)
+    time.sleep(SETTLE_S)
+    requests, failed, us = map(int, told.splitlines()[-1].split())
+    if failed:
+        say(f"  {failed} of {requests} requests to {store.url} failed")
+    good = requests - failed
+    if good <= 0:
+        raise SystemExit(f"{store.url} has answered no {method}:\n{told}")
+    return good, Price(us / good / 1e3, (store.cpu() - cpu) / good * 1e3)
+
+
+def _put_and_get(what: str, size: int, clients: int, each_s_max: int) -> Job:
+    def job(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+        keys = [f"{prefix}{number}" for number in range(each_s_max * seconds)]
+        stored, price = _load(store, "PUT", keys, size, clients, seconds)
+        yield f"PUT {what}", price
+        # The last PUTs were still on their way, and not in order.
+        certain = keys[1 : max(3, stored - 2 * clients)]
+        yield f"GET {what}", _load(store, "GET", certain, 0, clients, seconds)[1]
+
+    return job
+
+
+def _large_body() -> bytes:
+    return b"".join(random.randbytes(PART) for _ in range(LARGE // PART))
+
+
+def _large(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+    def download() -> None:
+        curl = ["curl", "-sfk", "-o", os.devnull, "-w", "%{size_download}"]
+        if int(subprocess.check_output([*curl, store.url + store.link("GET", key)])) != LARGE:
+            raise SystemExit(f"{store.url} has sent a part of a large file.")
+
+    key, body = f"{prefix}file", _large_body()
+    yield "PUT 256 MiB", _price(store, 1, lambda: store.ask("PUT", key, body))
+    yield "GET 256 MiB", _price(store, 1, download)
+
+
+def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+    """Send ten parts at a time, as the AWS CLI does. Read ranges, as readers of Parquet do."""
+
+    def send_part(where: str, number: int) -> str:
+        part = body[(number - 1) * PART : number * PART]
+        _, etag = store.ask("PUT", f"{key}?partNumber={number}&{where}", part)
+        return f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+
+    def upload() -> None:
+        where = "uploadId=" + _element(store.ask("POST", f"{key}?uploads=")[0], "UploadId")
+        with ThreadPoolExecutor(10) as pool:
+            parts = "".join(pool.map(lambda n: send_part(where, n + 1), range(LARGE // PART)))
+        whole = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
+        store.ask("POST", f"{key}?{where}", whole.encode())
+
+    key, body = f"{prefix}file", memoryview(_large_body())
+    yield "PUT 256 MiB in parts", _price(store, 1, upload)
+    yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", [key], LARGE, 8, seconds)[1]
+
+
+def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+    def list_all(delimiter: str, element: bytes, expected: int) -> None:
+        query, found, token = f"{delimiter}list-type=2&prefix={quote(prefix, safe='')}", 0, ""
+        while True:
+            page, _ = store.ask("GET", f"?{token and f'continuation-token={token}&'}{query}")
+            found += page.count(element)
+            if not (token := _element(page, "NextContinuationToken")):
+                break
+        if found != expected:
+            raise SystemExit(f"{store.url} lists {found} names instead of {expected}.")
+
+    def list_folders() -> None:
+        for _ in range(10):
+            list_all("delimiter=%2F&", b"<CommonPrefixes>", FOLDERS)
+
+    keys = [f"{prefix}{number % FOLDERS}/{number}" for number in range(FILES)]
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(lambda key: store.ask("PUT", key, key.encode()), keys))
+    yield "list 1,000 files", _price(store, FILES // 1000, lambda: list_all("", b"<Key>", FILES))
+    yield "list 100 folders of 100 files", _price(store, 10, list_folders)
+
+
+def _element(xml: bytes, name: str) -> str:
+    """Return the text of an element, encoded for a query, or "" if there is none."""
+    found = re.search(f"<{name}>(.*?)<", xml.decode())
+    return quote(found[1], safe="") if found else ""
+
+
+JOBS: dict[str, Job] = {
+    "small": _put_and_get("4 KiB, 32 clients", 4 * KIB, 32, 8000),
+    "alone": _put_and_get("4 KiB, 1 client", 4 * KIB, 1, 2000),
+    "medium": _put_and_get("1 MiB, 16 clients", MIB, 16, 1000),
+    "large": _large,
+    "parts": _parts,
+    "listings": _listings,
+}

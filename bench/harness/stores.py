@@ -1,0 +1,190 @@
+"""Starts this store, SeaweedFS, MinIO or Garage with three servers, and talks S3 to any of them."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TypeVar
+
+from bench.harness.clusters import running_cluster, scratch_folder
+from bench.harness.nodes import SECRET, START_S, TRUSTING, Process, free_port, write_certificate
+from dynamo.features.access.rules.signature_v4 import make_link
+from tests.support.signing import Signer
+
+OWN_ADDRESS = "192.0.2.1"
+"""A second address of the benchmark's network namespace. In a container, MinIO takes no peers at
+127.0.0.1."""
+
+KEY = "GK" + "0" * 24, "1" * 64
+"""The access key for the other stores, in the form that Garage demands."""
+
+T = TypeVar("T")
+
+
+@dataclass
+class Store:
+    """Running servers, of which one serves the bucket `bench` on `port`."""
+
+    folder: Path
+    port: int
+    tls: bool
+    key: tuple[str, str] = KEY
+    servers: list[Process] = field(default_factory=list)
+
+    @property
+    def host(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    @property
+    def url(self) -> str:
+        return f"http{'s' * self.tls}://{self.host}"
+
+    def start(self, *command: object, **variables: str) -> None:
+        """Start one more server."""
+        name, words = f"server-{len(self.servers)}", [str(word) for word in command]
+        variables["HOME"] = str(self.folder)
+        self.servers.append(Process(name, words, self.port, self.folder, variables=variables))
+
+    def cpu(self) -> float:
+        """Return the CPU seconds that all servers have used."""
+        return sum(server.cpu() for server in self.servers)
+
+    def link(self, method: str, key: str) -> str:
+        """Return the path of a signed link to a file."""
+        path = f"/bench/{key}"
+        about = method.encode(), path.encode(), self.host.encode()
+        return f"{path}?{make_link(*about, *self.key, time.time(), 3600).decode()}"
+
+    def ask(
+        self, method: str, key: str, body: bytes | memoryview = b"", headers: Mapping[str, str] = {}
+    ) -> tuple[bytes, str]:
+        """Send a request, and return the body and the ETag of its answer. Raises `OSError`.
+
+        `key` may end with a query, which is sorted and encoded.
+        """
+        path = "/bench" + ("/" + key if key.partition("?")[0] else key)
+        unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **headers}
+        signed = Signer(*self.key, self.host).headers(method, path, headers=unsigned)
+        connection = (
+            http.client.HTTPSConnection(self.host, timeout=300, context=TRUSTING)
+            if self.tls
+            else http.client.HTTPConnection(self.host, timeout=300)
+        )
+        try:
+            connection.request(method, path, body, signed)
+            answer = connection.getresponse()
+            text = answer.read()
+        finally:
+            connection.close()
+        if answer.status > 299 or b"<Error>" in text[:200]:
+            raise OSError(f"{method} {path}: {answer.status} {text[:300]!r}")
+        return text, answer.headers.get("ETag", "")
+
+
+def patiently(action: Callable[[], T]) -> T:
+    """Try something until a server that starts is ready for it."""
+    deadline = time.monotonic() + START_S
+    while True:
+        try:
+            return action()
+        except (OSError, subprocess.CalledProcessError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.5)
+
+
+def _start_weed(store: Store) -> None:
+    """Three copies, not synced. Each server also takes the port 10,000 above its own."""
+    credentials = [{"accessKey": KEY[0], "secretKey": KEY[1]}]
+    identity = {"name": "bench", "actions": ["Admin"], "credentials": credentials}
+    (store.folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    master, here = "127.0.0.1:9333", "-ip=127.0.0.1"
+    store.start("weed", "master", here, "-mdir=.", "-volumeSizeLimitMB=1024")
+    for number in (1, 2, 3):
+        (store.folder / f"v{number}").mkdir()
+        own = f"-port={8080 + number}", f"-dir=v{number}", "-max=30"
+        store.start("weed", "volume", here, f"-mserver={master}", *own)
+    s3 = "-s3", f"-s3.port={store.port}", "-s3.config=s3.json"
+    store.start("weed", "filer", here, f"-master={master}", "-defaultReplicaPlacement=002", *s3)
+
+
+def _start_minio(store: Store) -> None:
+    """Two fragments and one of parity, synced."""
+    certs = store.folder / "certs"
+    (certs / "CAs").mkdir(parents=True)
+    if store.tls:
+        write_certificate(certs / "public.crt", certs / "private.key", OWN_ADDRESS)
+        (certs / "CAs/own.crt").write_bytes((certs / "public.crt").read_bytes())
+    ports = store.port, free_port(), free_port()
+    drives = [f"http{'s' * store.tls}://{OWN_ADDRESS}:{p}{store.folder}/{p}" for p in ports]
+    settings = {"ROOT_USER": KEY[0], "ROOT_PASSWORD": KEY[1], "CI_CD": "1", "BROWSER": "off"}
+    variables = {f"MINIO_{name}": value for name, value in settings.items()}
+    for port in ports:
+        own = "--certs-dir", certs, "--address", f":{port}"
+        store.start("minio", "server", "--quiet", *own, *drives, MINIO_UPDATE="off", **variables)
+
+
+def _start_garage(store: Store) -> None:
+    """Three copies, not synced. Its nodes always encrypt, and its clients never."""
+
+    def garage(number: int, *words: str) -> str:
+        command = ["garage", "-c", f"{number}.toml", *words]
+        return patiently(
+            lambda: subprocess.run(
+                command, cwd=store.folder, check=True, capture_output=True, text=True
+            ).stdout.strip()
+        )
+
+    for number, port in enumerate((store.port, free_port(), free_port())):
+        address = f"127.0.0.1:{free_port()}"
+        (store.folder / f"{number}.toml").write_text(
+            f'metadata_dir = "meta{number}"\ndata_dir = "data{number}"\nreplication_factor = 3\n'
+            f'rpc_secret = "{SECRET.encode().hex()}"\n'
+            f'rpc_bind_addr = "{address}"\nrpc_public_addr = "{address}"\n'
+            f'[s3_api]\ns3_region = "us-east-1"\napi_bind_addr = "127.0.0.1:{port}"\n'
+        )
+        store.start("garage", "-c", f"{number}.toml", "server", RUST_LOG="warn")
+    for number in range(3):
+        name = garage(number, "node", "id", "-q")
+        if number:
+            garage(0, "node", "connect", name)
+        garage(0, "layout", "assign", "-z", f"z{number}", "-c", "10G", name[:16])
+    garage(0, "layout", "apply", "--version", "1")
+    garage(0, "key", "import", "--yes", *KEY)
+    garage(0, "key", "allow", "--create-bucket", KEY[0])
+
+
+OTHERS = {"weed": _start_weed, "minio": _start_minio, "garage": _start_garage}
+"""The programs of the other stores."""
+
+
+@contextmanager
+def running_store(name: str) -> Iterator[Store]:
+    """Yield a store with an empty bucket. `name` is `ours` or a program, and may end in `-tls`."""
+    program, tls = name.removesuffix("-tls"), name.endswith("-tls")
+    with scratch_folder() as folder:
+        if program == "ours":
+            with running_cluster(s3=True, keys=True, tls=tls) as cluster:
+                assert cluster.access_key is not None
+                store = Store(folder, cluster.s3_ports[0], tls, cluster.access_key, cluster.nodes)
+                yield _with_bucket(store)
+            return
+        store = Store(folder, free_port(), tls)
+        try:
+            OTHERS[program](store)
+            yield _with_bucket(store)
+        finally:
+            for server in store.servers:
+                server.kill()
+
+
+def _with_bucket(store: Store) -> Store:
+    patiently(lambda: store.ask("PUT", ""))
+    patiently(lambda: store.ask("PUT", "first", b"first"))
+    return store
