@@ -74,7 +74,7 @@ class Stage(Cluster):
         return first
 
     def die_in_a_put(self, *, is_repeated: bool = True) -> None:
-        first = self.store_on_n1_alone()
+        first = self.store_on_n1_alone(w="1")  # So n1 stores it first, as a busy node does.
         self.kill("n1")
         assert self.wait(first).failed
         if is_repeated:

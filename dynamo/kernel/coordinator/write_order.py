@@ -48,6 +48,13 @@ class WriteOrder(msgspec.Struct, frozen=True):
         return self.quorum.keeps_latest and not self.is_new_key
 
     @property
+    def may_meet_others(self) -> bool:
+        """Return True for a retry, and for a change of a stored version. Their answers depend on
+        the other tries and locks that have just reached the disk."""
+        is_retry = self.attempt is not None and not self.attempt.first
+        return is_retry or (self.draft is not None and bool(self.draft.stamp))
+
+    @property
     def write(self) -> bytes:
         """Return the id of the write. It is empty for a delete that the client does not repeat."""
         if self.draft is not None:

@@ -172,7 +172,7 @@ class WriteCoordinator:
         """
         quorum = order.quorum
         gains = quorum.keeps_latest and quorum.w > 1 and preference.all_healthy
-        return not gains or self._writes > FEW_WRITES
+        return not gains or self._writes > FEW_WRITES or order.may_meet_others
 
     async def _store(
         self,
