@@ -1,7 +1,7 @@
-"""The access key of another store, as people and programs write it.
+"""Access keys of this store and of others, as people and programs write them.
 
-Our own ids have only letters and digits. Other stores take any user name as an id, such as
-`backup.user`, and any password as its secret.
+The ids that a cluster makes have only letters and digits. But people may choose any user name as an
+id, such as `backup.user`, and any password as its secret.
 """
 
 from __future__ import annotations
@@ -10,6 +10,19 @@ import json
 import re
 from contextlib import suppress
 from typing import Any, NamedTuple
+
+ID_BYTES_MAX = 255
+SECRET_BYTES_MAX = 1024
+SECRET_BYTES_MIN = 8
+
+ID_RULE = (
+    f"a text of 3 to {ID_BYTES_MAX} bytes, without a comma or blanks around it, that is no group "
+    "of S3's ACLs"
+)
+SECRET_RULE = f"one line of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
+
+_GROUPS = ("AllUsers", "AuthenticatedUsers", "LogDelivery")
+"""ACLs name groups and keys in the same place."""
 
 _FIELDS = (
     ("accesskeyid", "accesskey"),
@@ -46,6 +59,36 @@ def read_store_key(text: str) -> StoreKey:
     if not (key.id and key.secret):
         raise ValueError("is no key; give JSON with AccessKeyId, SecretAccessKey and SessionToken")
     return key
+
+
+def is_key_id(text: str) -> bool:
+    """Return True if a key may have this id. `ID_RULE` says it in words."""
+    return (
+        text.isprintable()
+        and 3 <= len(text.encode()) <= ID_BYTES_MAX
+        and text == text.strip()
+        and "," not in text
+        and text not in _GROUPS
+    )
+
+
+def is_key_secret(text: str) -> bool:
+    """Return True if a key may have this secret. `SECRET_RULE` says it in words."""
+    is_text = not re.search("[\0\r\n\ud800-\udfff]", text)
+    return is_text and SECRET_BYTES_MIN <= len(text.encode()) <= SECRET_BYTES_MAX
+
+
+def join_key(key_id: str, secret: str) -> str:
+    """Return ID.SECRET, as `split_key` reads it."""
+    return f"{key_id.replace('.', '%2E')}.{secret}"
+
+
+def decode_credential(data: bytes) -> str:
+    """Return an id or a secret from a header. Some clients send UTF-8, and others Latin-1."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data.decode("latin-1")
 
 
 def split_key(text: str) -> tuple[str, str]:

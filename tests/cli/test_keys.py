@@ -39,6 +39,33 @@ def test_a_key_is_made_with_its_rights_and_printed_once(store: ScriptedNode) -> 
     ]
 
 
+def test_a_new_key_is_printed_as_json_with_its_rights(store: ScriptedNode) -> None:
+    store.prepare("POST /v1/keys", Reply(201, MADE))
+    store.prepare("GET /v1/buckets/%2A", problem(404, "no_such_bucket", "There is none."))
+    store.prepare("PUT /v1/keys/DK1/rights", Reply(200, {}))
+    after = key("backup", "DK1", in_all_buckets=[{"right": "read", "prefix": None}])
+    store.prepare("GET /v1/keys", Reply(200, {"keys": []}), Reply(200, {"keys": [after]}))
+    result = run_command("key", "make", "backup", "--read", "*", "--json", url=store.url)
+    assert json.loads(result.stdout) == {**after, "secret": "s3cret"}
+
+
+def test_no_second_key_gets_the_name_of_another(store: ScriptedNode) -> None:
+    store.prepare("GET /v1/keys", Reply(200, {"keys": [key("backup", "DK1")]}))
+    result = run_command("key", "make", "backup", url=store.url)
+    assert ("dynamo key rotate" in result.stderr, store.requests("POST")) == (True, [])
+
+
+def test_a_rotation_takes_a_secret_from_the_input_and_renews_the_login(store: ScriptedNode) -> None:
+    store_login(Login(store.url, "DK1.old", TOKEN))
+    store.prepare("GET /v1/keys", Reply(200, {"keys": [key("backup", "DK1")]}))
+    store.prepare("POST /v1/keys/DK1/rotate", Reply(200, MADE))
+    result = run_command(
+        "key", "rotate", "backup", "--overlap", "1h", "--secret", "-", input="s3cret"
+    )
+    assert bodies(store, "POST", "/v1/keys")[0][1] == {"secret": "s3cret", "overlap": 3600}
+    assert ("s3cret" in result.output, read_login().key) == (False, "DK1.s3cret")
+
+
 def test_no_key_is_made_for_a_bucket_that_does_not_exist(store: ScriptedNode) -> None:
     result = run_command("key", "make", "backup", "--read", "nix", url=store.url)
     assert (result.exit_code, store.requests("POST")) == (3, [])

@@ -152,7 +152,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
                 assert keys_of(world, each).secret_of(key.id, 0.0) == key.secret
             views = [world.node(each).view for each in names]
             assert all(view.is_healthy(each) for view in views for each in names)
-    for sealing in keys_of(world, "n1")._sealing._stored.values():
+    for sealing in keys_of(world, "n1").sealing._stored.values():
         assert unwrap(sealing, [NEW]) is None
         found_key = unwrap(sealing, [NEWER])
         assert found_key is not None

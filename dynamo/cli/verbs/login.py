@@ -22,8 +22,6 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList, node_url
 from dynamo.client.session import Session
 
-KEY_MARK = "DK"
-
 
 @click.command()
 @click.argument("url", required=False)
@@ -59,7 +57,7 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     )
     if not given.has_credentials:
         text = check_credential(_ask(), "The input")
-        is_key = text.startswith(KEY_MARK) and "." in text
+        is_key = "." in text and _is_key(session, given._replace(key=text))
         given = given._replace(**{"key" if is_key else "admin_token": text})
     _check(session, given)
     login = Login(node, given.key or stored.key, given.admin_token or stored.admin_token, authority)
@@ -80,6 +78,15 @@ def _ask() -> str:
     if not line:
         raise Failure("The standard input has no key. DYNAMO_KEY may have it too.", WRONG_USE)
     return line
+
+
+def _is_key(session: Session, given: Login) -> bool:
+    """Return False if the node takes `given.key` for the admin token, which may have a dot too."""
+    if given.key.startswith("DK"):
+        return True
+    client = NodeClient(NodeList(given.node, None), session.timing, given)
+    answer = client.ask("GET", "/v1/access", accept=(404,))
+    return answer.status == 404 or answer.json()["client"] != "admin"
 
 
 def _check(session: Session, given: Login) -> None:

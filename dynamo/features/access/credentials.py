@@ -15,7 +15,7 @@ from __future__ import annotations
 import base64
 import binascii
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Literal
 
 import attrs
@@ -33,6 +33,7 @@ from dynamo.features.access.rules.signature_v4 import (
 )
 from dynamo.http.request import Request
 from dynamo.text.credentials import find_mistake
+from dynamo.text.keys import ID_BYTES_MAX, decode_credential
 
 PARAMETERS_MAX = 64
 """Parameters that a request may have in its query."""
@@ -47,6 +48,12 @@ class Client(msgspec.Struct, frozen=True):
 
     signature: ClientSignature | OldSignature | None = None
     """The signature by which the client has proved its key, if it did so."""
+
+    secret: str = ""
+    """The secret that the client has proved. A key has two for a while after its rotation."""
+
+    def __repr__(self) -> str:
+        return f"Client({self.kind!r}, {self.key_id!r})"
 
 
 class WrongSignature(AccessDenied):
@@ -112,16 +119,16 @@ class Credentials:
         if signature is None and host_bucket is not None:
             signature = read_old_signature(line, now)
         if signature is not None:
-            secret = self.keys.secret_of(signature.key_id, now)
-            if not signature.is_made_with(secret, line):
-                raise WrongSignature(signature, line)
-            return Client("key", signature.key_id, signature)
+            for secret in self.keys.secrets_of(signature.key_id, now):
+                if signature.is_made_with(secret, line):
+                    return Client("key", signature.key_id, signature, secret)
+            raise WrongSignature(signature, line)
         scheme, _, given = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
             return NOBODY
         _require_privacy(request)
         if scheme.lower() == b"bearer":
-            return self._by_token(given.strip().decode("latin-1"))
+            return self._by_token(decode_credential(given.strip()))
         if scheme.lower() == b"basic":
             return self._by_password(given.strip())
         raise AccessDenied(
@@ -136,7 +143,8 @@ class Credentials:
         It does not matter if the key or the signature has expired since the request began.
         """
         if client.key_id is not None:
-            self.keys.secret_of(client.key_id, 0)
+            if client.secret not in self.keys.secrets_of(client.key_id, 0):
+                raise _wrong_secret(client.key_id)
         elif client is ADMIN:
             self.identify(request)
 
@@ -146,49 +154,85 @@ class Credentials:
         `make_signature` makes it with a secret. Raise `AccessDenied` if the key does not exist, or
         if the signature is another one.
         """
-        secret = self.keys.secret_of(key_id, self.wall_clock())
-        if not hmac.compare_digest(make_signature(secret), given):
-            raise AccessDenied(
-                "wrong_signature",
-                "The signature does not fit the policy of the form. Check the secret of the key.",
-            )
-        return Client("key", key_id)
+        for secret in self.keys.secrets_of(key_id, self.wall_clock()):
+            if hmac.compare_digest(make_signature(secret), given):
+                return Client("key", key_id, secret=secret)
+        raise AccessDenied(
+            "wrong_signature",
+            "The signature does not fit the policy of the form. Check the secret of the key.",
+        )
 
     def frame_signer(self, client: Client) -> FrameSigner | None:
         """Return what checks the signatures inside the body of a signed request."""
         signed = client.signature
         if not isinstance(signed, ClientSignature):
             return None
-        secret = self.keys.secret_of(signed.key_id, self.wall_clock())
-        key = signing_key(secret, signed.scope)
+        key = signing_key(client.secret, signed.scope)
         return FrameSigner(key, signed.time, signed.scope, signed.value)
 
     def _by_token(self, token: str) -> Client:
-        key_id, dot, secret = token.partition(".")
-        if dot and key_id.startswith(ID_MARK):
-            return self._by_key(key_id, secret)
-        if self.keys.is_admin_token(token) or _equal(token, self.admin_token):
-            return ADMIN
-        if _equal(token, self.metrics_token):
-            return METRICS
+        first, dot, secret = token.partition(".")
+        if dot and first.startswith(ID_MARK) and first in self.keys.table.keys:
+            return self._by_key(first, secret)
+        if client := self._find_token(token) or self._find_key(token, "."):
+            return client
+        if dot and (first.startswith(ID_MARK) or not self.keys.buckets.view.joined):
+            return self._by_key(first, secret)
         if mistake := find_mistake(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
         if dot:  # The tokens that a cluster makes have none.
-            why = f"The access key is wrong. It is written ID.SECRET, and ID begins with {ID_MARK}."
+            why = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
             raise AccessDenied("wrong_token", why)
         raise AccessDenied("wrong_token", "The token is wrong.")
 
     def _by_password(self, given: bytes) -> Client:
         try:
-            user, _, password = base64.b64decode(given, validate=True).decode().partition(":")
+            text = base64.b64decode(given, validate=True).decode()
         except (binascii.Error, UnicodeDecodeError):
             raise AccessDenied("bad_credentials", "The Basic credentials are malformed.") from None
-        return self._by_token(password) if user == "admin" else self._by_key(user, password)
+        user, _, password = text.partition(":")
+        if user == "admin":  # A key may have this id too.
+            found = self._find_token(password) or self._find_key(text, ":")
+            return found or self._by_token(password)
+        return self._find_key(text, ":") or self._by_key(user, password)
+
+    def _find_token(self, token: str) -> Client | None:
+        if self.keys.is_admin_token(token) or _equal(token, self.admin_token):
+            return ADMIN
+        return METRICS if _equal(token, self.metrics_token) else None
+
+    def _find_key(self, text: str, mark: str) -> Client | None:
+        """Return the client whose id and secret stand in a text, or None if it names no key.
+
+        Both may contain the `mark` that parts them. Raise `AccessDenied` for a wrong secret.
+        """
+        refusal = None
+        for key_id, secret in _readings(text, mark):
+            if key_id in self.keys.table.keys:
+                try:
+                    return self._by_key(key_id, secret)
+                except AccessDenied as error:
+                    refusal = error
+        if refusal is not None:
+            raise refusal
+        return None
 
     def _by_key(self, key_id: str, secret: str) -> Client:
-        if not _equal(secret, self.keys.secret_of(key_id, self.wall_clock())):
-            raise AccessDenied("wrong_secret", f"The secret of access key {key_id!r} is wrong.")
-        return Client("key", key_id)
+        if not any(_equal(secret, own) for own in self.keys.secrets_of(key_id, self.wall_clock())):
+            raise _wrong_secret(key_id)
+        return Client("key", key_id, secret=secret)
+
+
+def _readings(text: str, mark: str) -> Iterator[tuple[str, str]]:
+    """Yield each id and secret that a text may stand for. In an id, %2E may stand for a dot."""
+    at = 0
+    while (at := text.find(mark, at + 1, 3 * ID_BYTES_MAX + 1)) > 0:
+        for key_id in dict.fromkeys((text[:at], text[:at].replace("%2E", "."))):
+            yield key_id, text[at + 1 :]
+
+
+def _wrong_secret(key_id: str) -> AccessDenied:
+    return AccessDenied("wrong_secret", f"The secret of access key {key_id!r} is wrong.")
 
 
 def _require_privacy(request: Request) -> None:

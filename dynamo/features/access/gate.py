@@ -214,6 +214,10 @@ class LimitedAccess(RequestAccess):
         """The rights that `confirm` asks for again, each with the time at which it was allowed."""
 
     @property
+    def secret(self) -> str:
+        return self._client.secret
+
+    @property
     def _request(self) -> Request:
         request = self._owner()
         assert request is not None, "rights are asked for while their request exists"

@@ -1,4 +1,4 @@
-"""Making, revoking and checking access keys, and giving them rights.
+"""Making, rotating, revoking and checking access keys, and giving them rights.
 
 Keys and rights are entries of the table of buckets (`dynamo.features.access.rules.entries`), so a
 change is carried out like that of a bucket. Checking a key needs no other node.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 
 import attrs
@@ -21,18 +21,31 @@ from dynamo.errors import (
     BucketExists,
     CallersFault,
     NoSuchBucket,
+    NotOffered,
     NotReady,
     Replaced,
 )
 from dynamo.features.access.rules.access_table import AccessTable
-from dynamo.features.access.rules.entries import FIRST, Right, StoredKey, encode_key, key_entry_name
+from dynamo.features.access.rules.entries import (
+    ALL_BUCKETS,
+    FIRST,
+    NAME_BYTES_MAX,
+    Right,
+    StoredKey,
+    decode_key,
+    encode_key,
+    key_entry_name,
+)
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.requests import Attempt
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
+from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
 ID_MARK = "DK"
 ID_CHARS = 20
@@ -47,6 +60,17 @@ class NoSuchKey(CallersFault):
 
     def __init__(self, key_id: str) -> None:
         super().__init__(f"There is no access key {key_id!r}.")
+
+
+class KeyExists(CallersFault):
+    code = "key_exists"
+    http_status = 409
+
+    def __init__(self, key_id: str) -> None:
+        super().__init__(
+            f"The access key {key_id!r} exists, with another secret. `dynamo key rotate` changes "
+            "a secret."
+        )
 
 
 @attrs.frozen
@@ -71,8 +95,7 @@ class AccessKeys:
     """The part of a node that manages and checks access keys."""
 
     buckets: BucketCoordinator
-    cluster_secrets: Sequence[str | None]
-    """The cluster's secrets, the present one first. None stands for no secret."""
+    sealing: SealingKeys
 
     random_bytes: Callable[[int], bytes]
     """Returns random bytes of the operating system. Those of a simulation could be guessed."""
@@ -80,7 +103,6 @@ class AccessKeys:
     table: AccessTable = attrs.field(factory=AccessTable, init=False)
     """The keys and rights that this node knows."""
 
-    _sealing: SealingKeys = attrs.field(init=False)
     _secrets: dict[bytes, str] = attrs.field(factory=dict)
     """The decrypted secrets, by their encrypted form."""
 
@@ -89,27 +111,86 @@ class AccessKeys:
     members may know it all the same."""
 
     def __attrs_post_init__(self) -> None:
-        self._sealing = SealingKeys(self.buckets, self.cluster_secrets, self.random_bytes)
         self.buckets.table.watch_entries(self.table.update)
 
     async def make(
-        self, name: str, expires_ms: int | None, *, create_buckets: bool, email: str = ""
+        self,
+        name: str,
+        expires_ms: int | None,
+        *,
+        create_buckets: bool,
+        email: str = "",
+        key_id: str | None = None,
+        secret: str | None = None,
     ) -> NewKey:
-        """Make a key. Raises `QuorumNotMet`."""
-        made = self._new_key()
-        await self._store_key(made, StoredKey(name, b"", expires_ms, create_buckets, email))
+        """Make a key. An id or a secret that is not given is random.
+
+        Do nothing if a key has this id and this secret. Raises `KeyExists`, `BadRequest` and
+        `QuorumNotMet`.
+        """
+        if key_id is not None and not is_key_id(key_id):
+            raise BadRequest("bad_parameter", f"The id of a key is {ID_RULE}.")
+        made = NewKey(key_id or self._new_id(), self._choose_secret(secret))
+        if key_id is not None:
+            known = await self.buckets.latest(key_entry_name(key_id))
+            if known.generation and not known.is_there:
+                await self._disallow_all(key_id)  # The revocation may have been interrupted.
+        try:
+            await self._create(made, StoredKey(name, b"", expires_ms, create_buckets, email))
+        except BucketExists:
+            known = await self.buckets.find(key_entry_name(made.id))
+            if self._unseal(made.id, decode_key(known.properties.entry).secret) != made.secret:
+                raise KeyExists(made.id) from None
         return made
 
-    def _new_key(self) -> NewKey:
-        text = base64.b32encode(self.random_bytes(ID_CHARS)).decode()
-        return NewKey(ID_MARK + text[:ID_CHARS], _token(self.random_bytes(32)))
+    async def rotate(self, key_id: str, secret: str | None, old_until_ms: int) -> NewKey:
+        """Give a key another secret, a random one for None. All else about the key stays.
 
-    async def _store_key(self, made: NewKey, entry: StoredKey) -> None:
-        """Store a key with its secret. `entry` has everything else."""
-        sealing_key = await self._sealing.make()
-        sealed = seal(sealing_key, made.id, made.secret, self.random_bytes(NONCE_BYTES))
-        stored = msgspec.structs.replace(entry, secret=sealed)
-        await self._store(key_entry_name(made.id), encode_key(stored))
+        The present secret is still accepted before `old_until_ms`, unless that is 0. Raises
+        `NoSuchKey`, `BadRequest` and `QuorumNotMet`.
+        """
+        made = NewKey(key_id, self._choose_secret(secret))
+        if old_until_ms:
+            self.require_upgrade("An overlap of two secrets")
+        sealed = await self._seal(made)
+
+        def edit(content: bytes) -> bytes:
+            key = decode_key(content)
+            is_repeated = self._unseal(key_id, key.secret) == made.secret
+            old = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
+            until_ms = min(old_until_ms, key.old_until_ms) if is_repeated else old_until_ms
+            return encode_key(
+                msgspec.structs.replace(key, secret=sealed, old_secret=old, old_until_ms=until_ms)
+            )
+
+        try:
+            await self.buckets.change_entry(key_entry_name(key_id), edit)
+        except NoSuchBucket:
+            raise NoSuchKey(key_id) from None
+        return made
+
+    def require_upgrade(self, what: str) -> None:
+        """Raise `NotOffered` while a member runs a release that would not heed `what`."""
+        if older := self.buckets.view.protocol.members_before(TWIN_TRIES):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"{what} needs release 0.4 or later on all nodes. Upgrade {hosts}.")
+
+    def _new_id(self) -> str:
+        return ID_MARK + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
+
+    def _choose_secret(self, given: str | None) -> str:
+        if given is not None and not is_key_secret(given):
+            raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
+        return given or _token(self.random_bytes(32))
+
+    async def _seal(self, key: NewKey) -> bytes:
+        return seal(await self.sealing.make(), key.id, key.secret, self.random_bytes(NONCE_BYTES))
+
+    async def _create(self, made: NewKey, entry: StoredKey) -> None:
+        """Store a key with its secret, or raise `BucketExists`. `entry` has everything else."""
+        stored = msgspec.structs.replace(entry, secret=await self._seal(made))
+        content = BucketProperties(entry=encode_key(stored))
+        await self.buckets.make(key_entry_name(made.id), content, change=False)
 
     @property
     def lacks_first(self) -> bool:
@@ -123,8 +204,10 @@ class AccessKeys:
         Return None if another node was faster. Raises `QuorumNotMet`. The next call then goes on
         with the same key.
         """
-        made = self._coming_first = self._coming_first or self._new_key()
-        await self._store_key(made, StoredKey("first", b"", create_buckets=True))
+        made = self._coming_first or NewKey(self._new_id(), self._choose_secret(None))
+        self._coming_first = made
+        with suppress(BucketExists):
+            await self._create(made, StoredKey("first", b"", create_buckets=True))
         with suppress(BucketExists):
             content = BucketProperties(entry=made.id.encode())
             await self.buckets.make(FIRST, content, change=False)
@@ -153,12 +236,15 @@ class AccessKeys:
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
         liveness = {member.name: member.liveness for member in self.buckets.view.members()}
-        for right in self.table.rights(key_id=key_id):
-            await self.disallow(right)
+        await self._disallow_all(key_id)
         return Revocation(
             known_to=tuple(name for name, word in liveness.items() if word == "alive"),
             unknown_to=tuple(name for name, word in liveness.items() if word != "alive"),
         )
+
+    async def _disallow_all(self, key_id: str) -> None:
+        for right in self.table.rights(key_id=key_id):
+            await self.disallow(right)
 
     async def allow(
         self,
@@ -175,6 +261,10 @@ class AccessKeys:
         """
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
+        if len(right.entry_name.encode()) > NAME_BYTES_MAX:
+            raise BadRequest("bad_parameter", "The prefix is too long for a key with this long id.")
+        if right.bucket_id == ALL_BUCKETS:
+            self.require_upgrade("A right in all buckets")
         is_new = not self.buckets.table.get(right.entry_name).is_there
         if is_new and self.table.count_rights(right.bucket_id, right.key_id) >= RIGHTS_MAX:
             raise BadRequest(
@@ -202,7 +292,12 @@ class AccessKeys:
             await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 
     def secret_of(self, key_id: str, now: float) -> str:
-        """Return the secret of a key. `now` is in seconds since the epoch.
+        """Return the present secret of a key, as `secrets_of` does."""
+        return self.secrets_of(key_id, now)[0]
+
+    def secrets_of(self, key_id: str, now: float) -> tuple[str, ...]:
+        """Return the secret of a key, and the one before if that still counts at `now`, in seconds
+        since the epoch.
 
         Raise `AccessDenied` if there is no such key or it has expired. Raise `NotReady` if this
         node has not joined yet, or cannot decrypt the secret.
@@ -216,13 +311,19 @@ class AccessKeys:
             raise AccessDenied("unknown_key", f"There is no access key {key_id!r}.")
         if key.expires_ms is not None and now * 1000 >= key.expires_ms:
             raise AccessDenied("key_expired", f"The access key {key_id!r} has expired.")
-        secret = self._secrets.get(key.secret)
+        secret = self._unseal(key_id, key.secret)
+        if key.old_secret and now * 1000 < key.old_until_ms:
+            return secret, self._unseal(key_id, key.old_secret)
+        return (secret,)
+
+    def _unseal(self, key_id: str, sealed: bytes) -> str:
+        secret = self._secrets.get(sealed)
         if secret is None:
-            tried = (unseal(each, key_id, key.secret) for each in self._sealing.all())
+            tried = (unseal(each, key_id, sealed) for each in self.sealing.all())
             secret = next((found for found in tried if found is not None), None)
             if secret is None:
                 raise NotReady(f"This node cannot decrypt the secret of access key {key_id!r}.")
-            self._secrets = {key.secret: secret, **dict(list(self._secrets.items())[:9999])}
+            self._secrets = {sealed: secret, **dict(list(self._secrets.items())[:9999])}
         return secret
 
     async def set_admin_token(self, token: str) -> None:
@@ -254,7 +355,7 @@ class AccessKeys:
 
     async def rewrap(self) -> None:
         """Encrypt all secrets under the cluster's present secret, if an older one was used."""
-        await self._sealing.rewrap()
+        await self.sealing.rewrap()
 
 
 def token_digest(token: str) -> bytes:

@@ -8,10 +8,10 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest, Replaced, SettingsFull
-from dynamo.features.access.keys import AccessKeys, NoSuchKey
+from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
+from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.rights import access_of
-from dynamo.features.access.rules.entries import RIGHTS, Right, RightName
+from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
 from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
@@ -34,6 +34,8 @@ from dynamo.text.values import SECONDS
 
 PREFIX_BYTES_MAX = 400
 """A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
+
+OVERLAP_S_MAX = 366 * 86400
 
 _LINK_SECONDS = msgspec.Meta(
     ge=1, le=LINK_S_MAX, description=f"1 to {LINK_S_MAX}, because a link works at most 7 days"
@@ -60,6 +62,20 @@ class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     email: Annotated[str, msgspec.Meta(max_length=255)] = ""
     """An address by which ACLs of S3 can name the key."""
 
+    id: str | None = None
+    """By default a random one. If a key has this id and this secret, it stays as it is."""
+
+    secret: str | None = None
+    """By default a random one."""
+
+
+class _Rotation(msgspec.Struct, forbid_unknown_fields=True):
+    secret: str | None = None
+    """The new secret, by default a random one."""
+
+    overlap: Annotated[int, msgspec.Meta(ge=0, le=OVERLAP_S_MAX), SECONDS] = 0
+    """Seconds for which the present secret is still accepted."""
+
 
 class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
@@ -83,6 +99,13 @@ class _RightOfKey(msgspec.Struct):
     prefix: str | None
 
 
+class _RightInAll(msgspec.Struct):
+    """A right in all buckets, also in those that are made later."""
+
+    right: RightName
+    prefix: str | None
+
+
 class KeyJson(msgspec.Struct):
     """An access key with its rights."""
 
@@ -92,10 +115,11 @@ class KeyJson(msgspec.Struct):
     create_buckets: bool
     email: str | None
     rights: list[_RightOfKey]
+    in_all_buckets: list[_RightInAll]
 
 
 class _MadeKey(KeyJson):
-    """A new access key."""
+    """An access key with its new secret."""
 
     secret: str
     """No other answer has it."""
@@ -132,6 +156,9 @@ class _Rights(msgspec.Struct):
     owner: str | None
     rights: list[_RightInBucket]
 
+    in_all_buckets: list[_RightInBucket]
+    """The rights that cover all buckets. Only the admin changes them."""
+
 
 class _Link(msgspec.Struct):
     """A URL with which anybody can read or write one file."""
@@ -153,7 +180,7 @@ class KeysApi:
         self._keys, self._coordinator, self._wall_clock = keys, coordinator, wall_clock
 
     @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(SettingsFull,))
+    @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(KeyExists, SettingsFull))
     async def create_key(self, request: Request) -> Answer:
         """Create an access key."""
         wanted = await read_json(request, _NewKey)
@@ -161,11 +188,36 @@ class KeysApi:
             None if wanted.expires is None else _read_end_ms(wanted.expires, self._wall_clock())
         )
         made = await self._keys.make(
-            wanted.name, expires, create_buckets=wanted.create_buckets, email=wanted.email
+            wanted.name,
+            expires,
+            create_buckets=wanted.create_buckets,
+            email=wanted.email,
+            key_id=wanted.id,
+            secret=wanted.secret,
         )
         request.audit_note = AuditNote(target=made.id, is_change=True)
+        return self._show_secret(made, 201)
+
+    @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        body=_Rotation,
+        answers={200: _MadeKey},
+        errors=(NoSuchKey, NotOffered),
+    )
+    async def rotate_key(self, request: Request, key_id: str) -> Answer:
+        """Give an access key a new secret. Its id, its rights and its buckets stay."""
+        wanted = await read_json(request, _Rotation)
+        until_ms = int((self._wall_clock() + wanted.overlap) * 1000) if wanted.overlap else 0
+        made = await self._keys.rotate(decode_path(key_id.encode()), wanted.secret, until_ms)
+        return self._show_secret(made, 200)
+
+    def _show_secret(self, made: NewKey, status: int) -> Answer:
+        if made.id not in self._keys.table.keys:
+            raise NoSuchKey(made.id)  # Somebody has revoked it meanwhile.
         content = _MadeKey(**msgspec.structs.asdict(self.describe(made.id)), secret=made.secret)
-        return json_answer(content, 201, [(b"Cache-Control", b"no-store")])
+        return json_answer(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
     @describe("Keys", answers={200: _Keys})
@@ -200,11 +252,12 @@ class KeysApi:
         """List the rights in a bucket."""
         read_query(request, NO_PARAMETERS)
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
-        rights = [
-            _RightInBucket(right.key_id, right.right, right.prefix or None)
-            for right in self._keys.table.rights(found.bucket_id)
-        ]
-        return json_answer(_Rights(self._keys.table.owner_of(found) or None, rights))
+        table = self._keys.table
+        here, everywhere = (
+            [_RightInBucket(r.key_id, r.right, r.prefix or None) for r in table.rights(place)]
+            for place in (found.bucket_id, ALL_BUCKETS)
+        )
+        return json_answer(_Rights(table.owner_of(found) or None, here, everywhere))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
     @describe(
@@ -219,6 +272,22 @@ class KeysApi:
     async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
         """Give an access key a right in a bucket."""
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        return await self._give(request, found.bucket_id, found.name, key_id)
+
+    @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        headers=RETRY,
+        body=_NewRight,
+        answers={200: _RightInBucket},
+        errors=(NoSuchKey, NotOffered, Replaced),
+    )
+    async def give_right_in_all(self, request: Request, key_id: str) -> Answer:
+        """Give an access key a right in all buckets, also in those that are made later."""
+        return await self._give(request, ALL_BUCKETS, "*", key_id)
+
+    async def _give(self, request: Request, bucket_id: bytes, bucket: str, key_id: str) -> Answer:
         wanted = await read_json(request, _NewRight)
         prefix = wanted.prefix or ""
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
@@ -226,10 +295,10 @@ class KeysApi:
         if wanted.right == "owner" and prefix:
             raise _bad("An owner owns the whole bucket, so this right takes no prefix.")
         holder = decode_path(key_id.encode())
-        target = f"{wanted.right} in {found.name}/{prefix} for {holder}"
+        target = f"{wanted.right} in {bucket}/{prefix} for {holder}"
         request.audit_note = AuditNote(target=target, is_change=True)
         await self._keys.allow(
-            Right(found.bucket_id, holder, wanted.right, prefix),
+            Right(bucket_id, holder, wanted.right, prefix),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
@@ -247,12 +316,28 @@ class KeysApi:
     )
     async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
         """Take away the rights of an access key in a bucket."""
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        return await self._take(request, found.bucket_id, key_id)
+
+    @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        query=_CHOICE_OF_RIGHTS,
+        headers=RETRY,
+        answers={204: Returned(None, "The key does not have these rights any more.")},
+        errors=(Replaced,),
+    )
+    async def take_rights_in_all(self, request: Request, key_id: str) -> Answer:
+        """Take away the rights of an access key that cover all buckets."""
+        return await self._take(request, ALL_BUCKETS, key_id)
+
+    async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
         given, attempt = read_query(request, _CHOICE_OF_RIGHTS), read_attempt(request)
         refuse_unheeded(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
-        found = await self._coordinator.find_bucket(decode_bucket(bucket))
-        for right in self._keys.table.rights(found.bucket_id, decode_path(key_id.encode())):
+        for right in self._keys.table.rights(bucket_id, decode_path(key_id.encode())):
             wanted = given.get("right", right.right), given.get("prefix", right.prefix)
             if wanted == (right.right, right.prefix):
                 await self._keys.disallow(
@@ -281,7 +366,7 @@ class KeysApi:
             key_id, now = request.access.key_id, self._wall_clock()
             if not key_id:
                 raise AccessDenied("access_denied", "Only an access key can sign a link.")
-            secret = self._keys.secret_of(key_id, now)
+            secret = access_of(request).secret
             method = wanted.method.encode()
             seconds = wanted.seconds
             url += b"?" + make_link(method, path, host, key_id, secret, now, seconds, query)
@@ -311,6 +396,10 @@ class KeysApi:
             create_buckets=key.create_buckets,
             email=key.email or None,
             rights=rights,
+            in_all_buckets=[
+                _RightInAll(r.right, r.prefix or None)
+                for r in self._keys.table.rights(ALL_BUCKETS, key_id)
+            ],
         )
 
 

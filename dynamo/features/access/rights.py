@@ -44,6 +44,11 @@ class RequestAccess(ClientRights):
     `dynamo.features.access.gate.LimitedAccess` is the class for clients with limited rights.
     """
 
+    @property
+    def secret(self) -> str:
+        """The secret that the client has proved. A link must not outlive it."""
+        return ""
+
     def require(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
     ) -> None:

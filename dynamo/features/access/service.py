@@ -15,6 +15,7 @@ from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.setup import AccessSetup
+from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Audit
 from dynamo.kernel.assembly.kernel import Kernel
@@ -36,7 +37,8 @@ class AccessControl:
         )
         """True if clients of this node need an access key."""
         secrets = config.cluster.listed_secrets
-        self.keys = AccessKeys(coordinator.buckets, secrets, kernel.env.random_bytes)
+        sealing = SealingKeys(coordinator.buckets, secrets, kernel.env.random_bytes)
+        self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessSetup(
             preparation, self.keys, view, kernel.env.reactor, self.asks_for_keys
         )

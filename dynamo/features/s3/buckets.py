@@ -36,7 +36,7 @@ _NAME = re.compile(
 BUCKETS_MAX = 10_000
 """Buckets on one page of a listing."""
 
-_REGION = re.compile(r"Credential=[^/,]+/[0-9]{8}/([^/,]+)/")
+_REGION = re.compile(r"Credential=[^,]+/[0-9]{8}/([^/,]+)/[^/,]+/aws4_request")
 
 operations = Operations()
 
@@ -106,9 +106,10 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         )
     except BucketExists:
         known = await store.coordinator.find_bucket(call.bucket)
-        if access.is_limited and known.properties.owner != access.key_id:
+        is_maker = not access.is_limited or known.properties.owner == access.key_id
+        if not is_maker and not access.is_allowed("configure", call.bucket):
             raise
-        if not _has_settings(known.properties, documents):
+        if not is_maker or not _has_settings(known.properties, documents):
             raise S3Error(
                 409, "BucketAlreadyOwnedByYou", "The bucket exists already, and is yours."
             ) from None

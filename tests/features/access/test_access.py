@@ -18,6 +18,7 @@ from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Audit, Site, site
@@ -207,7 +208,8 @@ class Node:
         self.table = BucketTable(nothing, nothing)
         self.buckets = LocalBuckets(self.table)
         self.random = 0
-        self.keys = AccessKeys(self.buckets, (), self._random_bytes)
+        sealing = SealingKeys(self.buckets, (), self._random_bytes)
+        self.keys = AccessKeys(self.buckets, sealing, self._random_bytes)
         self.gate = AccessGate(
             Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
             self.table,

@@ -11,9 +11,14 @@ from dynamo.features.access.keys import AccessKeys
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
 from dynamo.features.secrets.rules import unseal, unwrap
 from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import make_draft
 from tests.support.cluster import TestCluster
+
+
+def keys_of(buckets: BucketCoordinator, secrets: list[str]) -> AccessKeys:
+    return AccessKeys(buckets, SealingKeys(buckets, secrets, os.urandom), os.urandom)
 
 
 def test_secrets_stay_readable_if_two_nodes_make_a_sealing_key_at_once() -> None:
@@ -22,7 +27,7 @@ def test_secrets_stay_readable_if_two_nodes_make_a_sealing_key_at_once() -> None
     decides, one, other = cluster.nodes["n1"].coordinator.buckets.register.ranking(SEALING)
     cluster.told(other, decides, "suspect")
     keys = {
-        name: AccessKeys(cluster.nodes[name].coordinator.buckets, ["a secret"], os.urandom)
+        name: keys_of(cluster.nodes[name].coordinator.buckets, ["a secret"])
         for name in (one, other)
     }
     first = cluster.begin(keys[other].make("first", None, create_buckets=False))
@@ -52,7 +57,7 @@ def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> No
 def test_nodes_of_an_earlier_release_can_decrypt_secrets_during_an_upgrade() -> None:
     """They know only one sealing key, which has a fixed name."""
     cluster = TestCluster()
-    keys = AccessKeys(cluster.nodes["n1"].coordinator.buckets, ["a secret"], os.urandom)
+    keys = keys_of(cluster.nodes["n1"].coordinator.buckets, ["a secret"])
     made = [cluster.run(keys.make(name, None, create_buckets=False)) for name in ("a", "b")]
     for node in cluster.nodes.values():
         found = unwrap(node.buckets.get(SEALING).properties.entry, ["a secret"])

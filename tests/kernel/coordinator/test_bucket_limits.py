@@ -37,7 +37,7 @@ def keep(cluster: TestCluster, name: str, chars: int) -> None:
 
 
 def make_key(cluster: TestCluster) -> tuple[AccessKeys, str]:
-    keys = AccessKeys(cluster.nodes["n1"].coordinator.buckets, (None,), bytes)
+    keys = cluster.nodes["n1"].access_setup.keys
     return keys, cluster.run(keys.make("", None, create_buckets=True)).id
 
 

@@ -9,6 +9,7 @@ import attrs
 import msgspec
 
 from dynamo.features.access.rules.entries import (
+    ALL_BUCKETS,
     FIRST,
     Right,
     RightName,
@@ -87,14 +88,13 @@ class AccessTable:
         needed = _NEEDED[action]
         return any(
             right.right in needed and (key.startswith(right.prefix) or action == "see")
-            for right in self._rights.get((bucket.bucket_id, key_id), ())
+            for right in self._held(key_id, bucket)
         )
 
     def can_write(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if a key has a right to store files in a bucket, also if it is only some."""
         return key_id == self.owner_of(bucket) or any(
-            right.right in _NEEDED["write"]
-            for right in self._rights.get((bucket.bucket_id, key_id), ())
+            right.right in _NEEDED["write"] for right in self._held(key_id, bucket)
         )
 
     def is_public(self, bucket: Bucket, action: Action) -> bool:
@@ -103,7 +103,12 @@ class AccessTable:
 
     def has_any_right(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if the key has a right in the bucket, also if it is only for some files."""
-        return key_id == self.owner_of(bucket) or (bucket.bucket_id, key_id) in self._rights
+        return key_id == self.owner_of(bucket) or bool(self._held(key_id, bucket))
+
+    def _held(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
+        """Return the rights of a key that count in a bucket."""
+        rights = self._rights
+        return *rights.get((bucket.bucket_id, key_id), ()), *rights.get((ALL_BUCKETS, key_id), ())
 
     def owner_of(self, bucket: Bucket) -> str:
         """Return the id of the key that owns a bucket, "" if the bucket belongs to nobody.

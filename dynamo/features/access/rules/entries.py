@@ -5,8 +5,9 @@ the promises of a bucket: once a change is acknowledged, a majority has it on di
 that are up know it. Deleting an entry wins over everything older, so a revoked key never returns.
 
     \\0key/ID                            an access key
-    \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a right of a key in a bucket
+    \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a right of a key in a bucket, or without BUCKET_ID in all
     \\0admin                             the digest of the admin token
+    \\0admin/former/DIGEST               an admin token that was replaced
     \\0first                             the id of the first key, which owns buckets without owner
 
 Each right has an entry of its own, so two rights that are given at the same time are both kept.
@@ -19,7 +20,7 @@ from typing import Literal, get_args
 import msgspec
 
 from dynamo.kernel.model.bucket import ENTRY_MARK
-from dynamo.kernel.model.formats.entries import RIGHT_MARK
+from dynamo.kernel.model.formats.entries import KEY_MARK, RIGHT_MARK
 
 RightName = Literal["read", "write", "owner"]
 """`read` is to get and list files, `write` is to store and delete them. `owner` is both, and also
@@ -28,7 +29,12 @@ to change the bucket's properties and rights, and to delete the bucket."""
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
 FIRST = ENTRY_MARK + "first"
-_KEY = ENTRY_MARK + "key/"
+
+ALL_BUCKETS = b""
+"""Stands for the id of a bucket in a right that covers all of them, also those that come later."""
+
+NAME_BYTES_MAX = 511
+"""The name of an entry is the key of a row."""
 
 
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
@@ -49,6 +55,11 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     email: str = ""
     """An address by which S3 clients can name the key's user, "" if there is none."""
 
+    old_secret: bytes = b""
+    """The secret before the last rotation, encrypted. It is accepted before `old_until_ms`."""
+
+    old_until_ms: int = 0
+
 
 class Right(msgspec.Struct, frozen=True):
     """A right of a key in a bucket."""
@@ -62,7 +73,8 @@ class Right(msgspec.Struct, frozen=True):
     @property
     def entry_name(self) -> str:
         """Return the name of the entry that stores this right."""
-        return f"{RIGHT_MARK}{self.bucket_id.hex()}/{self.key_id}/{self.right}/{self.prefix}"
+        holder = self.key_id.replace("/", ",")  # No id has a comma.
+        return f"{RIGHT_MARK}{self.bucket_id.hex()}/{holder}/{self.right}/{self.prefix}"
 
 
 _stored_key = msgspec.msgpack.Decoder(StoredKey)
@@ -70,12 +82,12 @@ _stored_key = msgspec.msgpack.Decoder(StoredKey)
 
 def key_entry_name(key_id: str) -> str:
     """Return the name of the entry that stores a key."""
-    return _KEY + key_id
+    return KEY_MARK + key_id
 
 
 def key_id_of(name: str) -> str | None:
     """Return the id of the key that an entry stores, or None for other entries."""
-    return name.removeprefix(_KEY) if name.startswith(_KEY) else None
+    return name.removeprefix(KEY_MARK) if name.startswith(KEY_MARK) else None
 
 
 def right_of(name: str) -> Right | None:
@@ -86,7 +98,8 @@ def right_of(name: str) -> Right | None:
     if not name.startswith(RIGHT_MARK):
         return None
     try:
-        bucket_id, key_id, right, prefix = name.removeprefix(RIGHT_MARK).split("/", 3)
+        bucket_id, holder, right, prefix = name.removeprefix(RIGHT_MARK).split("/", 3)
+        key_id = holder.replace(",", "/")
         return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
     except (ValueError, msgspec.MsgspecError):
         return None

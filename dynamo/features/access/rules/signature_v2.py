@@ -22,6 +22,7 @@ from dynamo.features.access.rules.signature_v4 import (
     signed_in_query,
 )
 from dynamo.http.query import decode_value, split_query
+from dynamo.text.keys import decode_credential
 
 _SIGNED = frozenset(
     (
@@ -123,7 +124,7 @@ def _is_link(query: bytes) -> bool:
 
 
 def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
-    key_id, colon, value = given.partition(b":")
+    key_id, colon, value = given.rpartition(b":")
     if not colon or not key_id or not value:
         raise AccessDenied(
             "bad_credentials", "The Authorization header must be AWS, a space, ID:SIGNATURE."
@@ -135,7 +136,7 @@ def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
     require_recent(made, now)
     # X-Amz-Date is signed among the other X-Amz-* headers instead.
     signed_date = b"" if b"x-amz-date" in fields else date
-    return OldSignature(key_id.decode("latin-1"), signed_date, value, made=made)
+    return OldSignature(decode_credential(key_id), signed_date, value, made=made)
 
 
 def _from_query(query: bytes, now: float) -> OldSignature:
@@ -145,5 +146,5 @@ def _from_query(query: bytes, now: float) -> OldSignature:
         raise AccessDenied("bad_expiry", "A link needs Expires, in seconds since 1970.")
     if int(expires) < now:
         raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
-    key_id = given.get(b"AWSAccessKeyId", b"").decode("latin-1")
+    key_id = decode_credential(given.get(b"AWSAccessKeyId", b""))
     return OldSignature(key_id, expires, given.get(b"Signature", b""), is_link=True)

@@ -24,6 +24,7 @@ import msgspec
 
 from dynamo.errors import AccessDenied
 from dynamo.http.query import REPEATED_MAX, parse_query
+from dynamo.text.keys import decode_credential
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
 UNSIGNED = b"UNSIGNED-PAYLOAD"
@@ -42,7 +43,7 @@ Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""
 
 _HEADER = re.compile(
-    rb"AWS4-HMAC-SHA256\s+Credential=([^,\s]+)\s*,\s*SignedHeaders=([^,\s]+)\s*,"
+    rb"AWS4-HMAC-SHA256\s+Credential=([^,]*[^,\s])\s*,\s*SignedHeaders=([^,\s]+)\s*,"
     rb"\s*Signature=([0-9a-f]{64})\s*"
 )
 _TIME = re.compile(rb"([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z")
@@ -281,10 +282,10 @@ def _keyed(key: bytes) -> hmac.HMAC:
 
 def read_scope(credential: bytes) -> tuple[str, bytes]:
     """Return the key's id and the scope."""
-    key_id, _, scope = credential.partition(b"/")
-    if len(scope.split(b"/")) != 4 or not scope.endswith(b"/aws4_request"):
+    key_id, *scope = credential.rsplit(b"/", 4)  # An id may have slashes.
+    if len(scope) != 4 or scope[3] != b"aws4_request":
         raise _bad("The credential of the signature must be ID/DAY/REGION/SERVICE/aws4_request.")
-    return key_id.decode("latin-1"), scope
+    return decode_credential(key_id), credential[len(key_id) + 1 :]
 
 
 def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:

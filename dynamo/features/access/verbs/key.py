@@ -1,26 +1,37 @@
-"""The verbs `dynamo key make`, `allow`, `disallow`, `rm` and `ls`."""
+"""The verbs `dynamo key make`, `allow`, `disallow`, `rotate`, `rm` and `ls`."""
 
 from __future__ import annotations
 
+import json
+import shlex
+import sys
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
 import click
 
 from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.login import read_login, read_piped, store_login
 from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import DURATION
 from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.text.keys import join_key
 from dynamo.text.moments import read_deadline
-from dynamo.text.phrases import moment, names, printable
+from dynamo.text.phrases import moment, names, printable, span
 
 Json = Mapping[str, Any]
 
+ALL = "*"
+"""Stands for all buckets, unless one has this name."""
+
 RIGHTS = {
-    "read": "Read and list the files in this bucket, or only those whose names begin so.",
+    "read": "Read and list the files in this bucket, or only those whose names begin so. "
+    "'*' stands for all buckets, also later ones.",
     "write": "Store and delete files there.",
     "owner": "Do everything with this bucket.",
 }
@@ -39,9 +50,22 @@ def with_rights(verb: Callable[..., Any]) -> Callable[..., Any]:
     return verb
 
 
+def _read_secret(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
+    if text != "-":
+        return text
+    return click.prompt("Secret", hide_input=True, err=True) if sys.stdin.isatty() else read_piped()
+
+
+with_secret = click.option(
+    "--secret",
+    callback=_read_secret,
+    help="The secret, instead of a random one. With -, it is read from the standard input.",
+)
+
+
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Make and revoke access keys, and give them rights."""
+    """Make, rotate and revoke access keys, and give them rights."""
 
 
 def _read_end(text: str, now: float) -> str:
@@ -61,6 +85,8 @@ def _read_end(text: str, now: float) -> str:
 @click.option("--create-buckets", is_flag=True, help="The key may make buckets of its own.")
 @click.option("--expires", metavar="TIME", help="Revoke the key after, say, 90d, or on 2027-01-31.")
 @click.option("--email", default="", help="An address by which S3 clients can name the key's user.")
+@click.option("--id", "key_id", help="The id, instead of a random one.")
+@with_secret
 @with_cluster
 def make(
     session: Session,
@@ -68,36 +94,40 @@ def make(
     create_buckets: bool,
     expires: str | None,
     email: str,
+    key_id: str | None,
+    secret: str | None,
     **rights: tuple[str],
 ) -> None:
     """Make a key and print it. NAME is for people."""
     end = None if expires is None else _read_end(expires, session.timing.wall())
     client, wanted = session.client(), list(_read_rights(rights))
     for place, _ in wanted:
-        client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
+        if place.bucket != ALL:
+            client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
+    if name and any(key["name"] == name and key["id"] != key_id for key in _list(client)):
+        raise Failure(
+            f"A key named {printable(name)} exists. Choose another name, or give that key a new "
+            "secret with `dynamo key rotate`."
+        )
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    if email:
-        body["email"] = email
-    if end is not None:
-        body["expires"] = end
+    more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
+    body |= {field: value for field, value in more.items() if value is not None}
     # A second try could make a second key.
-    answer = client.ask("POST", "/v1/keys", body=body, repeat=False)
-    made = answer.json()
+    made = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
+    word = shlex.quote(made["id"])
     try:
         _allow(client, made["id"], wanted)
     except Failure as failure:
-        advice = f"The key is not usable. `dynamo key rm {made['id']}` removes it."
+        advice = f"The key is not usable. `dynamo key rm {word}` removes it."
+        if secret is not None:
+            advice = "The key lacks rights. Run this command again."
         raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
-        session.print_answer(answer)
+        with suppress(Failure):  # The secret must be shown in any case.
+            made |= _find(client, made["id"])
+        click.echo(json.dumps(made, ensure_ascii=False))
         return
-    click.echo(f"{made['id']}.{made['secret']}")
-    click.echo(
-        "Store this key now, because it is shown only once. `dynamo login` and DYNAMO_KEY take it "
-        "as it is. For S3, the part before the dot is the access key ID, and the rest is the "
-        "secret.",
-        err=True,
-    )
+    _show(made, is_chosen=secret is not None)
     if not session.login.has_credentials:
         # The node would have refused to make a key for somebody without the admin token.
         click.echo(
@@ -108,9 +138,57 @@ def make(
     if not wanted and not create_buckets:
         click.echo(
             "It has no rights yet. This lets it store files:  "
-            f"dynamo key allow {made['id']} --write BUCKET",
+            f"dynamo key allow {word} --write BUCKET",
             err=True,
         )
+
+
+def _show(key: Json, *, is_chosen: bool) -> None:
+    """Print a key. A secret that the user has chosen stays out of logs."""
+    if is_chosen:
+        form = printable(join_key(key["id"], "SECRET"))
+        click.echo(f"The key is ready. `dynamo login` and DYNAMO_KEY take it as {form}.", err=True)
+        return
+    click.echo(join_key(key["id"], key["secret"]))
+    dots = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
+    click.echo(
+        "Store this key now, because it is shown only once. `dynamo login` and DYNAMO_KEY take it "
+        "as it is. For S3, the part before the dot is the access key ID, and the rest is the "
+        f"secret.{dots}",
+        err=True,
+    )
+
+
+@command.command("rotate")
+@click.argument("key")
+@click.option(
+    "--overlap", type=DURATION, metavar="TIME", help="Accept the old secret too for, say, 1h."
+)
+@with_secret
+@with_yes
+@with_cluster
+def rotate(session: Session, key: str, overlap: int | None, secret: str | None, yes: bool) -> None:
+    """Give a key a new secret, and print it. Its id, rights and buckets stay.
+
+    KEY is its name or its id. Without --overlap, the old secret and the links that it has signed
+    are refused at once.
+    """
+    client = session.client()
+    found, when = _find(client, key), f"after {span(overlap)}" if overlap else "at once"
+    if not overlap:
+        confirm(f"Rotate the key {_name_and_id(found)}? Its old secret is refused {when}.", yes)
+    body = {"secret": secret, "overlap": overlap or 0}
+    # A second try would end the overlap of the secret that clients have.
+    answer = client.ask("POST", f"/v1/keys/{quoted(found['id'])}/rotate", body=body, repeat=False)
+    made, stored = answer.json(), read_login()
+    if session.as_json:
+        session.print_answer(answer)
+    else:
+        _show(made, is_chosen=secret is not None)
+        click.echo(f"The old secret is refused {when}.", err=True)
+    if stored == session.login and stored.key.startswith(join_key(made["id"], "")):
+        store_login(stored._replace(key=join_key(made["id"], made["secret"])))
+        click.echo("Your login has the new secret.", err=True)
 
 
 @command.command("allow")
@@ -133,16 +211,16 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
 def disallow(session: Session, key: str, place: str) -> None:
     """Take away a key's rights in a bucket.
 
-    With a prefix, only those for this prefix.
+    With a prefix, only those for this prefix. '*' takes away those that cover all buckets.
     """
     client, where = session.client(), read_path(place)
     query = {"prefix": where.key} if where.key else None
     key_id = _find(client, key)["id"]
-    client.ask("DELETE", f"/v1/buckets/{quoted(where.bucket)}/keys/{quoted(key_id)}", query)
+    client.ask("DELETE", _path_of_rights(client, where.bucket, key_id), query)
     # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
-    left = [right for right in _find(client, key_id)["rights"] if right["bucket"] == where.bucket]
-    if left:
-        rights = ", ".join(_rights_as_text({"rights": left, "create_buckets": False}))
+    now = _find(client, key_id)
+    left = [right for right in now["rights"] if right["bucket"] == where.bucket]
+    if rights := ", ".join(rights_as_text({**now, "rights": left, "create_buckets": False})):
         click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
 
 
@@ -185,14 +263,17 @@ def listed(session: Session) -> None:
             key["name"],
             key["id"],
             "never" if key["expires"] is None else moment(key["expires"], now),
-            ", ".join(_rights_as_text(key)) or "none",
+            ", ".join(rights_as_text(key)) or "none",
         )
         for key in keys
     ]
     print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
 
 
-def _rights_as_text(key: Json) -> Iterable[str]:
+def rights_as_text(key: Json) -> Iterable[str]:
+    """Yield a few words for each thing that a key may do."""
+    for right in key.get("in_all_buckets", ()):
+        yield f"{right['right']} {ALL}/{right['prefix'] or ''}"
     for right in key["rights"]:
         yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"
     if key["create_buckets"]:
@@ -213,13 +294,25 @@ def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
 
 def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:
     for place, right in rights:
-        path = f"/v1/buckets/{quoted(place.bucket)}/keys/{quoted(key_id)}"
+        path = _path_of_rights(client, place.bucket, key_id)
         client.ask("PUT", path, body={"right": right, "prefix": place.key or None})
+
+
+def _path_of_rights(client: NodeClient, bucket: str, key_id: str) -> str:
+    path = f"/v1/buckets/{quoted(bucket)}"
+    if bucket == ALL and client.ask("GET", path, accept=(404,)).status == 404:
+        return f"/v1/keys/{quoted(key_id)}/rights"
+    return f"{path}/keys/{quoted(key_id)}"
+
+
+def _list(client: NodeClient) -> list[Json]:
+    keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
+    return keys
 
 
 def _find(client: NodeClient, text: str) -> Json:
     """Return the key with this name or id. Raise `Failure` unless there is exactly one."""
-    keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
+    keys = _list(client)
     found = [key for key in keys if text == key["id"]] or [k for k in keys if text == k["name"]]
     if not found:
         raise Failure(f"There is no key {printable(text)}.", NOT_THERE)

@@ -40,7 +40,7 @@ def author_element(author: Author) -> str:
 
 def find_user(users: Users, user_id: str) -> str:
     """Return the access key of a canonical user id. Raise `S3Error` if there is none."""
-    if user_id == NOBODY:
+    if user_id == NOBODY and NOBODY not in users:
         return ""
     if user_id not in users:
         raise invalid_argument(f"There is no user with the id {user_id!r}.")

@@ -46,6 +46,7 @@ def command(session: Session, client: str, s3: str | None) -> None:
         scheme = session.nodes.current.partition("://")[0]
         url = f"{scheme}://{address}"
     key_id, _, secret = session.login.key.partition(".")
+    key_id = key_id.replace("%2E", ".")
     settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET)
     click.echo(settings, nl=False)
     if "BUCKET" in settings:

@@ -50,7 +50,7 @@ from dynamo.kernel.model.bucket import (
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
-from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import CONTESTED, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
@@ -117,6 +117,10 @@ class BucketCoordinator:
             raise NoSuchBucket(name)
         return bucket
 
+    async def latest(self, name: str) -> Bucket:
+        """Return the latest state of a name, also if it is deleted. Raises `QuorumNotMet`."""
+        return await self.register.latest(name, self._deadline())
+
     async def list_all(self) -> list[Bucket]:
         """Return all buckets that this node knows, sorted by name."""
         if self.view.was_away():
@@ -167,8 +171,7 @@ class BucketCoordinator:
                 continue  # The bucket was deleted meanwhile.
             _require_generation(known)
             stamp = self._stamp(known)
-            # Other entries are never changed, or only one request can create them.
-            may_have_rivals = not known.is_entry or name == ADMIN or name.startswith(REMOTE_MARK)
+            may_have_rivals = not known.is_entry or name.startswith(CONTESTED)
             intent = known.intend(stamp) if may_have_rivals else known
             # The clock of this machine may be behind. The stamp follows those of the others.
             wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
@@ -184,6 +187,19 @@ class BucketCoordinator:
                 return BucketClaimReply(node, wanted, True)
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
+
+    async def change_entry(self, name: str, edit: Callable[[bytes], bytes]) -> None:
+        """Replace the content of an entry by the result of `edit`, which may refuse by an error.
+
+        Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
+        """
+        until = self._deadline()
+        known = await self._latest(name, until, never_leaves)
+        if not known.is_there:
+            raise NoSuchBucket(name)
+        await self._change(
+            known, lambda old: BucketProperties(entry=edit(old.entry)), None, until, never_leaves
+        )
 
     async def change_documents(
         self,
