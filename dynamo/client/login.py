@@ -28,7 +28,17 @@ from dynamo.text.text import MARK, decode_text
 FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"
 
-_FOR_ADMIN = ("cluster", "problems", "events", "repair", "background", "keys", "room", "remotes")
+_FOR_ADMIN = (
+    "cluster",
+    "problems",
+    "events",
+    "repair",
+    "background",
+    "keys",
+    "room",
+    "remotes",
+    "backup",
+)
 """Words after `/v1/` in the paths for which a node wants the admin token."""
 
 

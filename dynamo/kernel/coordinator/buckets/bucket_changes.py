@@ -144,11 +144,12 @@ class BucketCoordinator:
         edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
+        created_ms: int | None = None,
     ) -> BucketClaimReply:
         """Create a bucket. If it exists and `change` is true, give it these properties.
 
         With `edit`, a bucket that exists gets the result of `edit` for its latest properties
-        instead. `edit` may refuse by an error.
+        instead. `edit` may refuse by an error. `created_ms` gives a new bucket an earlier date.
 
         Raises `BucketExists` if the bucket exists and `change` is false, and `Replaced` if the
         client repeats the request and the bucket was deleted since. Also raises `ClientLeft`,
@@ -174,7 +175,8 @@ class BucketCoordinator:
             may_have_rivals = not known.is_entry or name.startswith(CONTESTED)
             intent = known.intend(stamp) if may_have_rivals else known
             # The clock of this machine may be behind. The stamp follows those of the others.
-            wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
+            date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
+            wanted = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
             self._require_room(known, wanted)
             claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
             node = await self.ballots.claim(name, claim)
