@@ -55,6 +55,9 @@ class WaitingEngine:
     def view(self) -> StoreView:
         return self.disk.engine.view()
 
+    def view_in_place(self) -> StoreView:
+        return self.view()
+
     def snapshot(self) -> StoreView:
         return self.disk.engine.snapshot()
 

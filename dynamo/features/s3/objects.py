@@ -6,6 +6,7 @@ import base64
 
 from msgspec.structs import replace
 
+from dynamo.errors import MissingChunks
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.copying import copy
@@ -34,6 +35,7 @@ from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_c
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import OF_WRITES, quote_tags
 from dynamo.rest.object_response import (
+    ObjectReplaced,
     Presentation,
     header_value,
     meta_headers,
@@ -93,7 +95,7 @@ async def get(store: S3Store, call: S3Call) -> Answer | None:
             call.request.head.fields[name] = (value or "").encode("latin-1")
 
     async def look() -> Answer | None:
-        found, version = await find_allowed(store, call)
+        found, version = await find_allowed(store, call, brief=True)
         return await _serve(store, call, found, version)
 
     return await serve_despite_replacement(look)
@@ -149,7 +151,10 @@ async def _find_part(
     wanted = call.number("partNumber", 0, 10**6)
     if wanted < 1:
         raise invalid_argument("partNumber must be 1 or more.")
-    parts = await store.coordinator.contents.parts(found, version) or [Part(1, version.size)]
+    try:
+        parts = await store.coordinator.contents.parts(found, version) or [Part(1, version.size)]
+    except MissingChunks as error:
+        raise ObjectReplaced(error.digests) from error
     start = 0
     for part in parts:
         if part.number == wanted:

@@ -13,7 +13,7 @@ from dynamo.features.s3.call import Headers
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.kernel.model.formats.parts import etag_of as etag_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
@@ -26,6 +26,8 @@ from dynamo.runtime.worker_threads import Run, run_here
 META = b"x-amz-meta-"
 META_BYTES_MAX = 2048
 """Size of the names and values of a client's metadata. AWS has the same limit."""
+
+_BRIEF = RequestOptions(quorum="strict", brief=True)
 
 
 @attrs.frozen(kw_only=True)
@@ -49,12 +51,16 @@ class S3Store:
     in_thread: Run = run_here
     """Runs computations over large bodies in another thread."""
 
-    async def find(self, bucket: str, key: str, version_id: str = "") -> tuple[ReadResult, Version]:
+    async def find(
+        self, bucket: str, key: str, version_id: str = "", *, brief: bool = False
+    ) -> tuple[ReadResult, Version]:
         """Return the newest version of an object, or that with the id `version_id`.
 
-        Raise `NoSuchFile` or `S3Error` if there is none, or if it is a delete marker.
+        Raise `NoSuchFile` or `S3Error` if there is none, or if it is a delete marker. `brief` is
+        that of `RequestOptions`.
         """
-        found = await self.coordinator.get(bucket, key, options=STRICT, version_id=version_id)
+        options = _BRIEF if brief else STRICT
+        found = await self.coordinator.get(bucket, key, options=options, version_id=version_id)
         for version in found.record.versions:
             if is_delete_marker(version):
                 raise _deleted(found, version, is_named=bool(version_id))

@@ -20,17 +20,23 @@ ObjectName = tuple[str, str, str]
 
 
 async def find_allowed(
-    store: S3Store, call: S3Call, action: str = "", name: ObjectName | None = None
+    store: S3Store,
+    call: S3Call,
+    action: str = "",
+    name: ObjectName | None = None,
+    *,
+    brief: bool = False,
 ) -> tuple[ReadResult, Version]:
     """Return an object and its version, if the client may do `action` with it.
 
     Without arguments, the action and the object are those of the call. Raise `AccessDenied`. If
-    there is no such object, only clients that may list the bucket learn that.
+    there is no such object, only clients that may list the bucket learn that. `brief` is that of
+    `RequestOptions`.
     """
     bucket, key, version_id = name or (call.bucket, call.key, call.version_id)
     access = call.access
     try:
-        found, version = await store.find(bucket, key, version_id)
+        found, version = await store.find(bucket, key, version_id, brief=brief)
     except (NoSuchFile, S3Error):
         if not access.is_allowed("ListBucket", bucket, key):
             # The refusal reads as it would if there were an object.

@@ -75,7 +75,7 @@ class VersionedFiles:
         quorum = replicas.quorum_for(bucket, options, "read")
         while True:
             newest, nodes = await find_newest(replicas, bucket, quorum, key, full=True)
-            if newest is not None and not (version := _as_shown(newest.version)).stripped:
+            if newest is not None and _is_enough(version := _as_shown(newest.version), options):
                 return ReadResult(
                     bucket=bucket,
                     key=key,
@@ -137,6 +137,11 @@ class _CurrentFiles:
 
 async def _first_version(merge: MergedScan) -> FileVersion | None:
     return await VersionScan(merge).next()
+
+
+def _is_enough(version: Version, options: RequestOptions) -> bool:
+    """Return True if a version has as much of its content as a read wants."""
+    return not version.stripped or (options.brief and version.chunk_size > 0)
 
 
 def _as_shown(version: Version) -> Version:

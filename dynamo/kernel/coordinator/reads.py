@@ -63,18 +63,18 @@ class ReadCoordinator:
     replication: ReplicationContext
 
     async def read(
-        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool, brief: bool = False
     ) -> ReplicaAnswers:
         """Ask R replicas for a key and merge their records.
 
-        If `full` is true, the versions that a client sees come with their bytes. Raises
-        `QuorumNotMet`.
+        If `full` is true, the versions that a client sees come with their bytes. With `brief` they
+        may lack their lists of chunks, unless a read repair needs them. Raises `QuorumNotMet`.
         """
-        read = QuorumRead(self.replication, bucket_id, key, quorum)
+        read = QuorumRead(self.replication, bucket_id, key, quorum, brief=brief)
         await read.start()
         found = read.result()
         for version in found.record.versions if full else ():
-            if version.stripped:
+            if version.stripped and not (brief and version.chunk_size and found.are_equal):
                 record = await fetch_contents(
                     self.replication,
                     (bucket_id, key),
@@ -128,7 +128,7 @@ class QuorumRead(Poll[str, PeerReply]):
     """A read in progress: the nodes to ask, and the answers so far.
 
     It ends when the answers of R replicas count, or when that can no longer happen. Without
-    `with_bytes`, no replica sends the contents of files. `replaces` is explained at
+    `with_bytes`, no replica sends the contents of files. `replaces` and `brief` are explained at
     `peer_messages.Read`.
     """
 
@@ -141,10 +141,11 @@ class QuorumRead(Poll[str, PeerReply]):
         *,
         with_bytes: bool = True,
         replaces: bool = False,
+        brief: bool = False,
     ) -> None:
         Poll.__init__(self, replication.clock, replication.pace)
         self._replication, self._record_id = replication, (bucket_id, key)
-        self._quorum, self._replaces = quorum, replaces
+        self._quorum, self._replaces, self._brief = quorum, replaces, brief
         preference = replication.preferences.preference_list(
             bucket_id, key, quorum.n, quorum.strict
         )
@@ -255,7 +256,9 @@ class QuorumRead(Poll[str, PeerReply]):
     def _ask(self, name: str) -> None:
         # Only the first replica is asked for the bytes, the others only for their versions.
         full, self._have_bytes = not self._have_bytes, True
-        read = peer_messages.Read(*self._record_id, full, self._quorum.strict, self._replaces)
+        read = peer_messages.Read(
+            *self._record_id, full, self._quorum.strict, self._replaces, brief=self._brief
+        )
         self.ask(name, self._replication.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
@@ -291,7 +294,7 @@ class QuorumRead(Poll[str, PeerReply]):
     def _read_here(self, name: str, full: bool) -> None:
         try:
             found = self._replication.records.fetch(
-                *self._record_id, whole=full, replaces=self._replaces
+                *self._record_id, whole=full, replaces=self._replaces, brief=self._brief
             )
         except Corrupt as error:
             self._own_is_corrupt(str(error), name, full)

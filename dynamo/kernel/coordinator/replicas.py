@@ -98,7 +98,7 @@ class Replicas:
         raw = (record_key(key, version_id) if version_id else key).encode()
         since = self.in_flight.enter()
         try:
-            answers = await self.reader.read(bucket.bucket_id, raw, quorum, True)
+            answers = await self.reader.read(bucket.bucket_id, raw, quorum, True, options.brief)
             if not answers.are_equal or self.view.second_ring is not None:
                 await self._bring_up_to_date((bucket.bucket_id, raw), answers, quorum, since)
         finally:

@@ -31,6 +31,9 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True):
     """`strict` if only owners count, `sloppy` if fallbacks count as well."""
     timeout: float | None = None
     """Seconds until the request fails. The cluster's default is the upper limit."""
+    brief: bool = False
+    """True if a read only serves to describe or `stream` its versions. Those in chunks may then be
+    stripped."""
 
 
 STRICT = RequestOptions(quorum="strict")

@@ -6,7 +6,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from dynamo.kernel.model.record import Version
+from dynamo.errors import MissingChunks
+from dynamo.kernel.model.record import Record, Version
+
+BEHIND_ALL = 1 << 62
+"""A byte behind the end of any file. It counts as lying in the last chunk."""
 
 
 class ChunkList(msgspec.Struct, frozen=True, array_like=True):
@@ -21,6 +25,14 @@ class ChunkList(msgspec.Struct, frozen=True, array_like=True):
 
     offset: int = 0
     """The byte of the content with which the first of them begins."""
+
+
+def chunks_in(record: Record, version_id: str) -> ChunkList:
+    """Return all chunks of a version. Raises `MissingChunks` if the record does not name them."""
+    for version in record.versions:
+        if version.id == version_id and version.chunks:
+            return ChunkList(version.chunks, version.sizes)
+    raise MissingChunks(())
 
 
 class ChunkSpan(NamedTuple):

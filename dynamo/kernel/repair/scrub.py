@@ -17,6 +17,7 @@ the records that the same pass reads.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
@@ -24,7 +25,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import StorageFault
+from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
@@ -34,7 +35,8 @@ from dynamo.kernel.storage.records import bodies, chunk_references, hints, recor
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
-from dynamo.kernel.storage.row_codec import ScrubPosition
+from dynamo.kernel.storage.row_codec import RECORD_ROWS, ScrubPosition
+from dynamo.kernel.storage.row_outlines import needs_outline
 from dynamo.log import make_logger
 
 ROWS_MAX = 128
@@ -244,6 +246,9 @@ class Scrubber(Task):
             self.corruption_repair.record_corrupt(bucket_id, key)
         for key in rows.uncounted:
             await self._repair.restore_references(bucket_id, key)
+        for key in rows.without_outline:
+            with suppress(StorageFull):  # The next pass tries again.
+                await self._repair.add_outline(table, bucket_id, key)
         if self._bad_hints:
             tails = [(hints.tail(bucket_id, key), key) for key in rows.keys]
             found = [(row, key) for tail, key in tails for row in self._bad_hints.pop(tail, [])]
@@ -327,6 +332,9 @@ class _Verified(NamedTuple):
     uncounted: Sequence[bytes]
     """The keys of records that name a chunk without a reference count."""
 
+    without_outline: Sequence[bytes]
+    """The keys of long rows that an earlier release has written."""
+
     size: int
     """The bytes that were read."""
 
@@ -340,6 +348,7 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
     keys: list[bytes] = []
     corrupt: list[bytes] = []
     uncounted: list[bytes] = []
+    without_outline: list[bytes] = []
     start = after + b"\x00" if after else b""
     for key, data in row_keys.walk(view, table, bucket_id, start):
         row = row_keys.row(bucket_id, key)
@@ -355,10 +364,12 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
             corrupt.append(key)
         elif not all(chunk_references.references(view, d) for d in kept.record.chunk_digests()):
             uncounted.append(key)
+        elif needs_outline(kept.record) and not RECORD_ROWS[table].outline(row, data):
+            without_outline.append(key)
         size += len(key) + len(data)
         if len(keys) >= ROWS_MAX or size >= ROWS_BYTES:
-            return _Verified(keys, corrupt, uncounted, size, False)
-    return _Verified(keys, corrupt, uncounted, size, True)
+            return _Verified(keys, corrupt, uncounted, without_outline, size, False)
+    return _Verified(keys, corrupt, uncounted, without_outline, size, True)
 
 
 def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:

@@ -56,6 +56,7 @@ class LocalReplica:
             peer_messages.BucketList: self._bucket_list,
             peer_messages.BucketSizes: self._bucket_sizes,
             peer_messages.ChunksMissing: self._chunks_missing,
+            peer_messages.ChunkListRead: partial(self._when_loaded, self._chunk_list),
             peer_messages.ChunksVerify: self._chunks_verify,
             peer_messages.ChunksDiscard: self._chunks_discard,
             peer_messages.Inspect: partial(self._when_loaded, self._inspect),
@@ -165,7 +166,9 @@ class LocalReplica:
         return failure
 
     def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
-        found = self._records.fetch(op.bucket_id, op.key, whole=op.full, replaces=op.replaces)
+        found = self._records.fetch(
+            op.bucket_id, op.key, whole=op.full, replaces=op.replaces, brief=op.brief
+        )
         if isinstance(found, Record):
             return self._read_reply(found, op)
         return found.addCallback(self._read_reply, op)
@@ -227,6 +230,10 @@ class LocalReplica:
         return peer_messages.BucketSizesReply(
             records.list_sizes(), is_complete, records.list_hidden()
         )
+
+    def _chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
+        found = self._records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
+        return peer_messages.ChunkListReply(found)
 
     def _chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
         return Deferred.fromCoroutine(answer_verify(self, op))

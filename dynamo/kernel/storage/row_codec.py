@@ -23,6 +23,7 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState
+from dynamo.kernel.storage import row_outlines
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 
 FORMAT = b"\x01"
@@ -170,17 +171,39 @@ class RecordCodec(RowCodec[Record]):
     - `actor` is empty if it is the first actor in the context;
     - a hexadecimal `etag` is empty. The bytes that it stands for are at the beginning of `body`,
       after one byte with their number. For any other ETag this number is 0.
+
+    A row with a long list of chunks ends with an outline (`dynamo.kernel.storage.row_outlines`).
     """
 
     def __init__(self, table: str) -> None:
         super().__init__(Record, table, (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT))
 
     def encode(self, row: bytes, value: Record, form: bytes = b"") -> bytes:
+        stored = value
         if form == PACKED_FORMAT:
             first = next(iter(value.context), "")
             packed = tuple([_pack(version, first) for version in value.versions])
-            value = Record(value.context, packed, value.replaced)
-        return super().encode(row, value, form)
+            stored = Record(value.context, packed, value.replaced)
+        said = _encode(stored)
+        if len(said) >= row_outlines.ROW_BYTES_MIN and row_outlines.needs_outline(value):
+            said = row_outlines.add_outline(row, said, value)
+        return self._seal.seal(row, said, form)
+
+    def encode_to_send(self, row: bytes, value: Record) -> bytes:
+        """Encode a record that has all its bodies. An outline would repeat them."""
+        return super().encode(row, value)
+
+    def decode_brief(self, row: bytes, data: bytes) -> Record:
+        """Return the record in the outline of a row. If there is none, decode the whole row."""
+        if len(data) >= row_outlines.ROW_BYTES_MIN and (outline := self.outline(row, data)):
+            return outline.record
+        return self.decode(row, data)
+
+    def outline(self, row: bytes, data: bytes) -> row_outlines.Outline | None:
+        """Return the outline of a row, if it has an intact one. The rest is not verified."""
+        if len(data) < row_outlines.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
+            return None
+        return row_outlines.find_outline(row, memoryview(data)[SEAL_BYTES:])
 
     def decode(self, row: bytes, data: bytes) -> Record:
         record = super().decode(row, data)
@@ -229,9 +252,7 @@ REFS = RowSeal("refs")
 BODY = RowSeal("bodies")
 """The seal of the bodies that are stored apart from their records."""
 
-RECORD_ROWS: dict[str, RowCodec[Record]] = {
-    table: RecordCodec(table) for table in ("records", "held")
-}
+RECORD_ROWS = {table: RecordCodec(table) for table in ("records", "held")}
 """Codecs of the tables that hold records."""
 
 CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {

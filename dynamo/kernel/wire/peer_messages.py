@@ -7,10 +7,11 @@ attributes of a request.
 from __future__ import annotations
 
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import RESERVED_DOTS, VERIFIED_CHUNKS
+from dynamo.kernel.wire.protocol import BRIEF_READS, RESERVED_DOTS, VERIFIED_CHUNKS
 
 SCANS = Lane(2)
 CHUNK_LISTS = Lane(2)
@@ -41,8 +42,30 @@ class Read(PeerRequest, frozen=True, tag=1):
     is_background: bool = False
     """True if background work sends this, so that its latency is not taken for a client's."""
 
+    brief: bool = False
+    """True if long lists of chunks may be left out, although `full` is true."""
+
     def has_client(self) -> bool:
         return not self.is_background
+
+
+class ChunkListRead(PeerRequest, frozen=True, tag=110):
+    """Ask for the chunks in which a version has its bytes from `start` up to `stop`.
+
+    It fails with `MissingChunks` if the peer does not have the version.
+    """
+
+    lane = READS
+    since = BRIEF_READS
+    is_foreground = True
+
+    bucket_id: bytes
+    key: bytes
+    version: str
+    """The `Version.id`."""
+
+    start: int
+    stop: int
 
 
 class Merge(PeerRequest, frozen=True, tag=2):
@@ -422,6 +445,15 @@ class ChunksReply(PeerReply, frozen=True, tag=7):
     digests: tuple[bytes, ...]
 
 
+class ChunkListReply(PeerReply, frozen=True, tag=110):
+    """The reply to `ChunkListRead`. It may have more chunks than were asked for."""
+
+    chunks: ChunkList
+
+    def payload_bytes(self) -> int:
+        return 40 * len(self.chunks.digests)
+
+
 class InspectReply(PeerReply, frozen=True, tag=8):
     """The reply to `Inspect`."""
 
@@ -506,6 +538,7 @@ MESSAGES = (
     ChunksVerify,
     ChunksDiscard,
     ChunksKeep,
+    ChunkListRead,
     Inspect,
     TreeRoots,
     TreeLevel,
@@ -520,6 +553,7 @@ MESSAGES = (
     BucketClaimReply,
     BucketSizesReply,
     ChunksReply,
+    ChunkListReply,
     InspectReply,
     TreeRootsReply,
     TreeLevelReply,

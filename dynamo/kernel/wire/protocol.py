@@ -30,6 +30,9 @@ TWIN_TRIES = 5
 VERIFIED_CHUNKS = TWIN_TRIES
 """A member can be asked to verify chunks."""
 
+BRIEF_READS = TWIN_TRIES
+"""A member can be asked for a part of a list of chunks."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

@@ -28,7 +28,7 @@ from dynamo.rest.object_response import (
 )
 from dynamo.rest.write_headers import CONTENT_ENCODING
 
-_OPTIONS = RequestOptions()
+_OPTIONS = RequestOptions(brief=True)
 _TYPES = mimetypes.MimeTypes()
 _PACKED = {
     "gzip": "application/gzip",

@@ -203,7 +203,8 @@ class FilesApi:
         wanted = given.get("version")
         if wanted is not None and is_id(wanted):
             return await self._answer_old(request, name, path, given)
-        found = await self.coordinator.get(name, path, options=read_options(given))
+        options = msgspec.structs.replace(read_options(given), brief=True)
+        found = await self.coordinator.get(name, path, options=options)
         headers = found_headers(self.coordinator, found)
         live = found.record.siblings()
         if not live:
@@ -225,7 +226,7 @@ class FilesApi:
         self, request: Request, name: str, path: str, given: Mapping[str, str]
     ) -> Answer | None:
         """Answer with a version that versioning has kept."""
-        wanted, options = given["version"], read_options(given)
+        wanted, options = given["version"], msgspec.structs.replace(read_options(given), brief=True)
         found = await self.coordinator.get(name, path, options=options, version_id=wanted)
         version = next(iter(found.record.siblings()), None)
         rights_of(request).require_old(name, path, version)

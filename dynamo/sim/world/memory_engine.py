@@ -47,6 +47,9 @@ class SimEngine(DriveReader):
             raise StorageFault("The store is closed.")
         return self._store.view(self)
 
+    def view_in_place(self) -> StoreView:
+        return self.view()
+
     def snapshot(self) -> StoreView:
         """Return a view, since these stay valid anyway."""
         return self.view()

@@ -7,12 +7,15 @@ request, or lie on some members already.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing
 from functools import partial
 
 import attrs
 from msgspec.structs import replace
 
+from dynamo.kernel.coordinator.bodies.chunk_lists import fetch_chunk_list
 from dynamo.kernel.coordinator.bodies.downloads import ChunkLease, ChunkOrigin, send_spans
+from dynamo.kernel.coordinator.bodies.parts_cache import PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import (
     BodyTransfer,
     ChunkTargets,
@@ -28,11 +31,13 @@ from dynamo.kernel.coordinator.seams import Cipher, offered
 from dynamo.kernel.coordinator.write_order import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.chunk_spans import ChunkList, ChunkSpan, ChunkSpans
+from dynamo.kernel.model.chunk_spans import BEHIND_ALL, ChunkList, ChunkSpan, ChunkSpans
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
+from dynamo.kernel.model.formats.versions import record_key
 from dynamo.kernel.model.record import Version
+from dynamo.kernel.wire.peer_messages import ChunkListRead
 
 
 @attrs.define(eq=False)
@@ -42,6 +47,7 @@ class FileContents:
     replicas: Replicas
     bodies: BodyTransfer
     cipher: Cipher | None
+    _known_parts: PartsCache = attrs.field(factory=PartsCache)
 
     async def receive(
         self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write: bytes
@@ -133,7 +139,8 @@ class FileContents:
     ) -> AsyncIterator[bytes]:
         cipher = offered(self.cipher, "encryption")
         content_key = cipher.content_key(version, customer_key)
-        decrypt = cipher.decryptor(content_key, await self.parts(found, version), start)
+        parts, begins = await self._parts_between(found, version, start, stop)
+        decrypt = cipher.decryptor(content_key, parts, start - begins)
         pieces = self._stored_bytes(found, version, start, stop)
         try:
             async for piece in pieces:
@@ -143,21 +150,70 @@ class FileContents:
 
     async def parts(self, found: ReadResult, version: Version) -> list[Part]:
         """Return the parts in which a version was uploaded, or [] if it came as a whole."""
-        told = version.meta.get(PARTS_META)
-        if told is None:
+        if PARTS_META not in version.meta:
             return []
-        listed = ChunkList(version.chunks, version.sizes)
+        return await self._fetch_parts(found, version, await self._find_parts(found, version))
+
+    async def _parts_between(
+        self, found: ReadResult, version: Version, start: int, stop: int
+    ) -> tuple[list[Part], int]:
+        """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
+        if PARTS_META not in version.meta:
+            return [], 0
+        span = await self._find_parts(found, version)
+        index = self._known_parts.get(span.digest)
+        if index is None:
+            parts = await self._fetch_parts(found, version, span)
+            index = self._known_parts.add(span.digest, parts)
+        return index.between(start, stop)
+
+    async def _find_parts(self, found: ReadResult, version: Version) -> ChunkSpan:
+        """Return the chunk with the list of a version's parts, which is its last."""
+        listed = await self.chunk_list(found, version, BEHIND_ALL, BEHIND_ALL)
         number = listed.first + len(listed.digests) - 1
-        last = ChunkSpan.whole(number, listed.digests[-1], list_size(told))
+        return ChunkSpan.whole(number, listed.digests[-1], list_size(version.meta[PARTS_META]))
+
+    async def _fetch_parts(
+        self, found: ReadResult, version: Version, span: ChunkSpan
+    ) -> list[Part]:
         origin, _ = self._origin(found, version)
-        return decode_parts(await origin.fetch(last))
+        room = await self.bodies.budget.take(span.size)
+        try:
+            return decode_parts(await origin.fetch(span))
+        finally:
+            room.free()
+
+    async def chunk_list(
+        self, found: ReadResult, version: Version, start: int, stop: int
+    ) -> ChunkList:
+        """Return at least those chunks of a version that have its bytes from `start` up to `stop`.
+
+        If the version is stripped, this may raise the errors of `fetch_chunk_list`.
+        """
+        if not version.stripped:
+            return ChunkList(version.chunks, version.sizes)
+        key = record_key(found.key, found.version_id) if found.version_id else found.key
+        op = ChunkListRead(found.bucket.bucket_id, key.encode(), version.id, start, stop)
+        names = self._best_first(*found.replicas, *found.clocks, *self._owners(found))
+        return await fetch_chunk_list(self.replicas.replication, names, op, self.bodies.timeout)
 
     def _stored_bytes(
         self, found: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
+        if version.stripped:
+            return self._send_stripped(found, version, start, stop)
         listed = ChunkList(version.chunks, version.sizes)
         return self._send(version, listed, start, stop, *self._origin(found, version))
+
+    async def _send_stripped(
+        self, found: ReadResult, version: Version, start: int, stop: int
+    ) -> AsyncGenerator[bytes, None]:
+        listed = await self.chunk_list(found, version, start, stop)
+        pieces = self._send(version, listed, start, stop, *self._origin(found, version))
+        async with aclosing(pieces):
+            async for piece in pieces:
+                yield piece
 
     def _send(
         self,
@@ -177,21 +233,28 @@ class FileContents:
 
     def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, list[Replica]]:
         """Return where the chunks of a version come from, and the nodes that have to keep them."""
-        view, preferences = self.replicas.view, self.replicas.preferences
-        ring, bucket_id, key = view.ring, found.bucket.bucket_id, found.key.encode()
-        ranking = ring.ranking(ring.partition(bucket_id, key))
+        view, ring = self.replicas.view, self.replicas.view.ring
+        ranking = ring.ranking(ring.partition(found.bucket.bucket_id, found.key.encode()))
         # The replicas that answered the read most likely have the chunks. Any other node may have
         # them too, because it was a fallback or owned the key before the ring changed.
-        names = [*found.replicas, *(n for n in ranking if n not in found.replicas)]
-        # Ask healthy nodes first, and this node first of all. Nodes that seem to be down come
-        # last, because one of them may be up after all and the only one with the chunk.
-        names.sort(key=lambda name: (not view.is_healthy(name), name != view.name))
-        holders = [view.replica(name) for name in names]
-        copies = found.bucket.properties.n or self.replicas.buckets.defaults.n
-        owners = preferences.preference_list(bucket_id, key, copies, False).owners
-        keeping = dict.fromkeys([*found.replicas, *owners])
+        holders = [view.replica(name) for name in self._best_first(*found.replicas, *ranking)]
+        keeping = dict.fromkeys([*found.replicas, *self._owners(found)])
         keepers = [view.replica(name) for name in keeping if view.is_healthy(name)]
         return self.bodies.source(holders), keepers
+
+    def _owners(self, found: ReadResult) -> Sequence[str]:
+        copies = found.bucket.properties.n or self.replicas.buckets.defaults.n
+        prefer = self.replicas.preferences.preference_list
+        return prefer(found.bucket.bucket_id, found.key.encode(), copies, False).owners
+
+    def _best_first(self, *names: str) -> list[str]:
+        """Return each name once: healthy nodes first, and this node first of all.
+
+        Nodes that seem to be down stay, because one of them may be up after all, and the only one
+        with the file.
+        """
+        view = self.replicas.view
+        return sorted(dict.fromkeys(names), key=lambda n: (not view.is_healthy(n), n != view.name))
 
 
 async def _at_once(body: bytes) -> AsyncGenerator[bytes, None]:

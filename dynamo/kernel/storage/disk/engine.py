@@ -108,6 +108,12 @@ class Engine(Protocol):
     def view(self) -> View:
         """Return a snapshot of the last commit, valid until control returns to the reactor."""
 
+    def view_in_place(self) -> View:
+        """Return a `view` that does not copy long values, for a reader that needs little of them.
+
+        Such a value may be a `memoryview`, which must not outlive the view.
+        """
+
     def snapshot(self) -> View:
         """Return a view that stays valid until it is dropped.
 

@@ -46,7 +46,12 @@ from dynamo.kernel.storage.disk.files import (
 from dynamo.kernel.storage.disk.landmarks import Landmark
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, fitting_map_bytes, open_environment
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEAD, LmdbPages
-from dynamo.kernel.storage.disk.lmdb_transaction import DAMAGE, LmdbTransaction, LmdbView
+from dynamo.kernel.storage.disk.lmdb_transaction import (
+    DAMAGE,
+    InPlaceView,
+    LmdbTransaction,
+    LmdbView,
+)
 from dynamo.kernel.storage.disk.loaded_values import LoadedValues, give_back, page_of
 from dynamo.kernel.storage.disk.reserve import HeldRoom
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
@@ -118,7 +123,16 @@ class LmdbEngine:
         self._reserve.fill(self._file_bytes())
 
     def view(self) -> LmdbView:
-        view = self.snapshot()
+        return self._watched(self.snapshot())
+
+    def view_in_place(self) -> LmdbView:
+        try:
+            txn = self._env.begin(buffers=True)
+        except lmdb.Error as error:
+            raise self._read_fault(error) from error
+        return self._watched(InPlaceView(txn, self._dbs, self._commits, self._read_fault))
+
+    def _watched(self, view: LmdbView) -> LmdbView:
         self._views.append(weakref.ref(view))
         if len(self._views) > VIEWS_WATCHED_MAX:
             self._close_forgotten_views()

@@ -1,7 +1,8 @@
 """Reads and writes inside one LMDB transaction: the `View` and `Transaction` of `LmdbEngine`.
 
-Values are copied out of the memory map, so they stay valid after the transaction. LMDB's exceptions
-become a `StorageFault`. If LMDB refuses a write, the whole transaction counts as broken.
+Values are copied out of the memory map, so they stay valid after the transaction. Only
+`InPlaceView` leaves long ones there. LMDB's exceptions become a `StorageFault`. If LMDB refuses a
+write, the whole transaction counts as broken.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ DAMAGE = (
     lmdb.IncompatibleError,
 )
 """The exceptions by which LMDB reports a corrupt file."""
+
+COPIED_BYTES_MAX = 72 * 1024
+"""Even an `InPlaceView` copies values up to this length, which all bodies have."""
 
 ReadFault = Callable[[lmdb.Error], StorageFault]
 """Notes that a read has failed, and returns the fault that describes it."""
@@ -86,6 +90,26 @@ class LmdbView(_LmdbReads):
     def close(self) -> None:
         """Close the view, even if its holder still has it."""
         self._txn.abort()
+
+
+class InPlaceView(LmdbView):
+    """A view that leaves long values in the memory map. Its transaction returns buffers."""
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        value = super().get(table, key)
+        return value if value is None or len(value) > COPIED_BYTES_MAX else bytes(value)
+
+    def scan(
+        self, table: str, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for place, value in super().scan(table, start):
+            key = bytes(place)
+            if stop is not None and key >= stop:
+                return
+            yield key, value if len(value) > COPIED_BYTES_MAX else bytes(value)
+
+    def keys(self, table: str, start: bytes) -> Iterator[bytes]:
+        return map(bytes, super().keys(table, start))
 
 
 class LmdbTransaction(_LmdbReads, JournaledTransaction):

@@ -95,13 +95,14 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
 def join(view: View, table: str, row: bytes, record: Record) -> Record:
     """Return a record with the bodies of all its versions.
 
-    `record` is stored in `row` of `table`. Raises `Corrupt` if a body is damaged or missing.
+    `record` is stored in `row` of `table`, or is its outline. Raises `Corrupt` if a body is damaged
+    or missing.
     """
     if not any(map(_IS_APART, record.versions)):
         return record
     versions = []
     for version in record.versions:
-        if version.stripped:
+        if version.stripped and not version.chunk_size:
             body_row = _row(table, row, version)
             data = view.get(BODIES, body_row)
             if data is None:
@@ -119,7 +120,7 @@ def stored_apart(table: str, row: bytes, record: Record) -> Iterator[tuple[bytes
     `record` is stored in `row` of `table`.
     """
     for version in record.versions:
-        if version.stripped:
+        if version.stripped and not version.chunk_size:
             yield _row(table, row, version), version.size - len(version.body) + SEAL_BYTES
 
 

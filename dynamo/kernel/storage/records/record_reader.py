@@ -6,6 +6,8 @@
 - `read` waits for the disk in the calling thread. Requests use `fetch`, which does so only if the
   disk is fast or the record is in memory. Otherwise another thread loads the record first.
   `_would_wait` alone decides that.
+- A *brief* read may leave out the lists of chunks, if one is long
+  (`dynamo.kernel.storage.row_outlines`). `chunks_of` returns a part of such a list.
 """
 
 from __future__ import annotations
@@ -21,16 +23,17 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, StorageFault
+from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.engine import Engine
+from dynamo.kernel.storage.disk.engine import Engine, View
 from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
 from dynamo.kernel.storage.records import bodies, bucket_sizes, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.hooks import FileCounter
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
-from dynamo.kernel.storage.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS, SEAL_BYTES
 
 CORRUPT_ROW = b"\x00"
 """Sent in place of a record whose body is corrupt. No row has this format."""
@@ -114,7 +117,13 @@ class RecordReader:
     # Reads that keep the reactor's thread away from a slow disk.
 
     def fetch(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True, replaces: bool = False
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        *,
+        whole: bool = True,
+        replaces: bool = False,
+        brief: bool = False,
     ) -> Record | Deferred[Record]:
         """Return what `read` returns, or a Deferred of it if another thread has to load it first.
 
@@ -122,8 +131,10 @@ class RecordReader:
         """
         if self._would_wait(bucket_id, key, whole):
             loaded = self.load([(bucket_id, key)], whole=whole)
-            return loaded.addCallback(lambda _: self._read_for(bucket_id, key, whole, replaces))
-        return self._read_for(bucket_id, key, whole, replaces)
+            return loaded.addCallback(
+                lambda _: self._read_for(bucket_id, key, whole, replaces, brief)
+            )
+        return self._read_for(bucket_id, key, whole, replaces, brief)
 
     def when_loaded(self, wanted: Sequence[RecordId], answer: Callable[[], T]) -> T | Deferred[T]:
         """Call `answer`, which reads records without their content, as soon as that is quick."""
@@ -154,9 +165,11 @@ class RecordReader:
             return None
         row, began = row_keys.row(bucket_id, key), preloader.seconds()
         try:
-            record = load_row(self.engine.view(), RECORDS, row, key)
+            record = _load_brief(self.engine.view_in_place(), RECORDS, row, key)
         except Corrupt:
             return None  # An ordinary read reports this.
+        if any(version.chunk_size for version in record.versions):
+            return None
         body_rows = [body_row for body_row, _ in bodies.stored_apart(RECORDS, row, record)]
         number = max(
             [self.engine.begin_read(bodies.BODIES, body_row) for body_row in body_rows], default=0
@@ -181,10 +194,10 @@ class RecordReader:
             return True
         if not whole:
             return False
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
+        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
         for table in self._tables():
             try:
-                record = load_row(view, table, row, key)
+                record = _load_brief(view, table, row, key)
             except Corrupt:
                 continue  # The caller reports this when it reads the record.
             for body_row, size in bodies.stored_apart(table, row, record):
@@ -192,26 +205,30 @@ class RecordReader:
                     return True
         return False
 
-    def _read_for(self, bucket_id: bytes, key: bytes, whole: bool, replaces: bool) -> Record:
+    def _read_for(
+        self, bucket_id: bytes, key: bytes, whole: bool, replaces: bool, brief: bool
+    ) -> Record:
         if replaces:
             return self.read_replaced(bucket_id, key, whole=whole)[0]
-        return self.read(bucket_id, key, whole=whole)
+        return self.read(bucket_id, key, whole=whole, brief=brief)
 
     # Reads in the calling thread.
 
-    def read(self, bucket_id: bytes, key: bytes, *, whole: bool = True) -> Record:
+    def read(
+        self, bucket_id: bytes, key: bytes, *, whole: bool = True, brief: bool = False
+    ) -> Record:
         """Return the record of a key, or `EMPTY` if nothing is known of it. Raises `Corrupt`.
 
         Unless `whole`, the versions come without their content, which saves reads of the disk.
         """
-        began = self.preloader.seconds()
+        began, load = self.preloader.seconds(), _load_brief if brief or not whole else load_row
         try:
-            view, row = self.engine.view(), row_keys.row(bucket_id, key)
-            record = load_row(view, RECORDS, row, key)
+            view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+            record = load(view, RECORDS, row, key)
             if whole:
                 record = bodies.join(view, RECORDS, row, record)
             if self.hints.has_any():
-                held = load_row(view, HELD, row, key)
+                held = load(view, HELD, row, key)
                 if held.has_history():
                     held = bodies.join(view, HELD, row, held) if whole else held
                     record = self._join(bucket_id, record, held)
@@ -223,6 +240,22 @@ class RecordReader:
         if self.preloader.seconds() - began > NOTED_S:
             self.preloader.note_read(began, bodies.pages(record))
         return record
+
+    def chunks_of(
+        self, bucket_id: bytes, key: bytes, version_id: str, start: int, stop: int
+    ) -> ChunkList:
+        """Return at least those chunks of a version that have its bytes from `start` up to `stop`.
+
+        Raises `MissingChunks` if the version is not here, and `Corrupt`.
+        """
+        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
+        for table in self._tables():
+            data = view.get(table, row) or b""
+            if outline := RECORD_ROWS[table].outline(row, data):
+                found = outline.chunks_of(memoryview(data)[SEAL_BYTES:], version_id, start, stop)
+                if found is not None:
+                    return found
+        return chunks_in(self.read(bucket_id, key), version_id)
 
     def read_replaced(
         self, bucket_id: bytes, key: bytes, *, whole: bool = True
@@ -264,12 +297,12 @@ class RecordReader:
     ) -> Iterator[tuple[bytes, Record]]:
         """Yield the keys after `after` that begin with `prefix`, with their records, in byte order.
 
-        Owned records and those held as fallback are merged. The iterator is valid until control
-        returns to the reactor. A corrupt record is reported for repair, and raises `Corrupt`. With
-        a set `corrupt`, its key is only added to that, and comes with an empty record. Any thread
-        may then call this.
+        The records are brief. Owned ones and those held as fallback are merged. The iterator is
+        valid until control returns to the reactor. A corrupt record is reported for repair, and
+        raises `Corrupt`. With a set `corrupt`, its key is only added to that, and comes with an
+        empty record. Any thread may then call this.
         """
-        view = self.engine.view()
+        view = self.engine.view_in_place()
         start = max(after + b"\x00" if after else b"", prefix)
         walks = [row_keys.walk(view, table, bucket_id, start) for table in self._tables()]
         for key, found in row_keys.in_step(walks):
@@ -278,7 +311,7 @@ class RecordReader:
             record, row = EMPTY, row_keys.row(bucket_id, key)
             try:
                 for i, data in found:
-                    known = RECORD_ROWS[TABLES[i]].decode(row, data)
+                    known = RECORD_ROWS[TABLES[i]].decode_brief(row, data)
                     record = known if record is EMPTY else self._join(bucket_id, record, known)
             except Corrupt:
                 if corrupt is None:
@@ -313,7 +346,9 @@ class RecordReader:
         if kept.is_corrupt or not bodies.is_separated(kept.record):
             return data
         try:
-            return RECORD_ROWS[RECORDS].encode(row, bodies.join(view, RECORDS, row, kept.record))
+            return RECORD_ROWS[RECORDS].encode_to_send(
+                row, bodies.join(view, RECORDS, row, kept.record)
+            )
         except Corrupt:
             return CORRUPT_ROW
 
@@ -374,10 +409,10 @@ class RecordReader:
 
     def _load(self, bucket_id: bytes, key: bytes, whole: bool) -> int:
         """Read a record in the calling thread. Return the size of its versions."""
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
+        view, row = self.engine.view_in_place(), row_keys.row(bucket_id, key)
         size = 0
         for table in self._tables():
-            record = self.preloader.read_index(partial(load_row, view, table, row, key))
+            record = self.preloader.read_index(partial(_load_brief, view, table, row, key))
             size += sum(version.size for version in record.versions)
             for body_row, _ in bodies.stored_apart(table, row, record) if whole else ():
                 self.engine.load(bodies.BODIES, body_row)
@@ -389,3 +424,14 @@ class RecordReader:
 
     def _join(self, bucket_id: bytes, owned: Record, held: Record) -> Record:
         return owned.merge_own(held, may_be_latest=self.buckets.may_keep_latest(bucket_id))
+
+
+def _load_brief(view: View, table: str, row: bytes, key: bytes) -> Record:
+    """Return what `load_row` does, but perhaps without the lists of chunks."""
+    data = view.get(table, row)
+    if data is None:
+        return EMPTY
+    try:
+        return RECORD_ROWS[table].decode_brief(row, data)
+    except Corrupt:
+        return load_row(view, table, row, key)

@@ -17,12 +17,19 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows
+from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.row_codec import SCRUB_POSITION, ScrubPosition
+from dynamo.kernel.storage.row_codec import (
+    PACKED_FORMAT,
+    RECORD_ROWS,
+    ROW_FORMAT,
+    SCRUB_POSITION,
+    ScrubPosition,
+)
+from dynamo.kernel.storage.row_outlines import needs_outline
 
 SCRUBBING = b"scrubbing"
 """The row of `meta` with the position of the scrub."""
@@ -104,6 +111,17 @@ class RowRepair:
                 )
 
         return self.records.submit(job, frees_space=True)
+
+    def add_outline(self, table: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
+        """Store a record again, because an earlier release has written it without an outline."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            kept, row = record_rows.look(txn, table, bucket_id, key), row_keys.row(bucket_id, key)
+            if not kept.is_corrupt and needs_outline(kept.record):
+                form = PACKED_FORMAT if bodies.is_separated(kept.record) else ROW_FORMAT
+                txn.put(table, row, RECORD_ROWS[table].encode(row, kept.record, form))
+
+        return self.records.submit(job, frees_space=False)
 
     def renew_hints(self, found: Sequence[tuple[bytes, bytes]]) -> Deferred[None]:
         """Replace corrupt hints. `found` has the row of each, and the key that it is about."""

@@ -1,0 +1,53 @@
+"""The lists of the parts of files that were read lately.
+
+Each part of an encrypted file has a nonce of its own, so each range needs the list. That has up to
+10,000 parts, and can only be decoded as a whole. A list is known by its digest, so it never
+changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from itertools import accumulate
+
+from dynamo.kernel.model.formats.parts import Part
+
+PARTS_MAX = 50_000
+"""Parts of all lists together. They take about 10 MB."""
+
+
+class PartsIndex:
+    """The parts of a file, and the bytes with which they begin."""
+
+    def __init__(self, parts: list[Part]) -> None:
+        self.parts = parts
+        self._starts = [*accumulate((part.size for part in parts[:-1]), initial=0)]
+
+    def between(self, start: int, stop: int) -> tuple[list[Part], int]:
+        """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
+        first = bisect_right(self._starts, start) - 1
+        return self.parts[first : bisect_left(self._starts, stop, first + 1)], self._starts[first]
+
+
+class PartsCache:
+    """Lists of parts by the digests of their chunks. The least recently used one goes first."""
+
+    def __init__(self) -> None:
+        self._lists: dict[bytes, PartsIndex] = {}
+        self._count = 0
+
+    def get(self, digest: bytes) -> PartsIndex | None:
+        """Return a list, if it is known."""
+        index = self._lists.pop(digest, None)
+        if index is not None:
+            self._lists[digest] = index
+        return index
+
+    def add(self, digest: bytes, parts: list[Part]) -> PartsIndex:
+        """Remember a list, and return it."""
+        if digest not in self._lists:
+            self._count += len(parts)
+        index = self._lists[digest] = PartsIndex(parts)
+        while self._count > PARTS_MAX:
+            self._count -= len(self._lists.pop(next(iter(self._lists))).parts)
+        return index
