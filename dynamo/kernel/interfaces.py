@@ -14,6 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.ring.layout.data_requirements import Moving
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
@@ -60,6 +61,8 @@ class MemberStatus:
     traffic: TrafficReport | None = None
     s3: str | None = None
     """Address for clients that speak S3, None if the member does not serve them."""
+    disks: tuple[HostDisk, ...] = ()
+    """The disks of its host, if it is the first member."""
 
 
 @attrs.frozen(kw_only=True)

@@ -20,7 +20,7 @@ from dynamo.sim.clients import feed_readers, retries, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
-from dynamo.sim.faults import faults, hosts, scenarios, sleeps
+from dynamo.sim.faults import faults, host_disks, hosts, scenarios, sleeps
 from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import STAYING_MIN
@@ -47,6 +47,8 @@ CHANGES_SHARE = 0.5
 READS_MEND_SHARE = 0.5
 REBORN_SHARE = 0.15
 PROCESSES_SHARE = 0.25
+DISKS_SHARES = {False: 0.3, True: 0.7}
+"""The share of the runs with processes in which these are disks, by whether the ring changes."""
 SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
 """Runs with several processes on a host have fewer hosts and are shorter, so they cost the same."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7
@@ -131,7 +133,10 @@ def _plan_for_processes(seed: int, size: int, seconds: float) -> Plan:
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
     drawn = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
     names = [f"n{number}" for number in range(1, drawn.size + 1)]
-    return hosts.spread(rng, drawn, names, links=hints_alone(seed))
+    drawn = hosts.spread(rng, drawn, names, links=hints_alone(seed))
+    if not has_disks(seed):
+        return drawn
+    return host_disks.draw(Random(f"{seed}:disks"), drawn, names, links=hints_alone(seed))
 
 
 def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Plan:
@@ -260,6 +265,11 @@ def has_processes(seed: int) -> bool:
     return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
 
 
+def has_disks(seed: int) -> bool:
+    """Return whether hosts have disks of different sizes in this run."""
+    return has_processes(seed) and Random(f"{seed}:sizes").random() < DISKS_SHARES[changes(seed)]
+
+
 def has_races(seed: int) -> bool:
     """Return whether clients race for files with conditional writes in this run."""
     return Random(f"{seed}:conditions").random() < RACES_SHARE
@@ -319,6 +329,7 @@ def run(
             write=write,
             processes=plan.processes,
             room=plan.room,
+            disks=plan.disks,
         )
         tally = Tally()
         with watching_logs(world, tally):

@@ -25,6 +25,7 @@ from tests.mutants import (
     of_antientropy,
     of_buckets,
     of_conditions,
+    of_disks,
     of_dots,
     of_feeds,
     of_hints,
@@ -47,6 +48,7 @@ _MODULES = (
     of_tries,
     of_hints,
     of_hosts,
+    of_disks,
     of_antientropy,
     of_buckets,
     of_members,
@@ -57,6 +59,7 @@ _MODULES = (
 
 SITUATIONS = {
     **of_conditions.SITUATIONS_OF,
+    **of_disks.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
     **of_tries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},

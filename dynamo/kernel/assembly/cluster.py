@@ -94,6 +94,7 @@ class ClusterParts:
             metrics=env.metrics,
             journal=env.journal,
             disk_health=storage.disk.health,
+            disks=env.disks,
             protocol=ProtocolVersions(settings.node.name, speaks, versions, storage.layout_store),
         )
 

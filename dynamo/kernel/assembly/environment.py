@@ -11,6 +11,7 @@ import attrs
 from dynamo.http.spool import Spool
 from dynamo.kernel.journal import Journal
 from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.disk.disk import OpenDisk
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
@@ -32,6 +33,9 @@ class Environment:
     """Return seconds since the epoch."""
 
     open_disk: OpenDisk
+
+    disks: HostDisks = attrs.field(factory=HostDisks)
+    """All disks of this node's host. Without any, its members have no sizes."""
 
     in_thread: Run = run_here
     """Run a computation that takes seconds, if possible in another thread."""

@@ -97,7 +97,8 @@ class Handshakes:
         peer = self._peers.update_member(member, appeared=appeared)
         # A suspect that was greeted is asked again when it has refuted.
         is_cleared = peer.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
-        if member.is_running and (is_cleared or not peer.health.is_greeted or peer.lacks_actor):
+        has_news = is_cleared or peer.lacks_actor or peer.has_other_disks
+        if member.is_running and (has_news or not peer.health.is_greeted):
             self.begin(peer)
         return peer
 

@@ -13,9 +13,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo import __version__
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
+from dynamo.kernel.hosts import is_first
 from dynamo.kernel.journal import Journal
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -58,6 +60,7 @@ class NodeIdentity:
     metrics: Metrics
     journal: Journal
     disk_health: DiskHealth
+    disks: HostDisks
     protocol: ProtocolVersions
 
     _messages: int = 0
@@ -161,4 +164,5 @@ class NodeIdentity:
             speaks=self.protocol.speaks,
             met=self.protocol.met,
             format=self.protocol.oldest,
+            disks=self.disks.listed if is_first(config.node.name) else (),
         )

@@ -29,7 +29,13 @@ from dynamo.kernel.gossip.swim.effects import (
     Reminded,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
-from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role, with_invited
+from dynamo.kernel.gossip.swim.member import (
+    Liveness,
+    MemberRecord,
+    Role,
+    with_disks_digest,
+    with_invited,
+)
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Outcome
 from dynamo.kernel.gossip.udp import GossipProtocol
@@ -51,6 +57,7 @@ from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
@@ -137,7 +144,7 @@ class Membership:
         self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
         self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
-            ring_member, identity.config.node.processes, peers, protocol, clock
+            ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
         self.readiness = Readiness(identity, self.gossip, self.layouts, self.own, rng)
         self._use_layout()
@@ -483,8 +490,10 @@ class Membership:
     def invite_processes(self) -> None:
         if is_first(self.name) and (self._swim.joined or self.layout.version):
             me, invited = self._swim.me, self.processes.invited(self.layout)
-            if invited != me.invited:
-                self.update_description(meta=with_invited(me.meta, invited))
+            disks = digest_disks(self.identity.disks.listed)
+            if (invited, disks) != (me.invited, me.disks_digest):
+                meta = with_disks_digest(with_invited(me.meta, invited), disks)
+                self.update_description(meta=meta)
             why = self.why_fewer_processes()
             if why and why != self._why_fewer:
                 log.warn("{why}", why=why)

@@ -19,6 +19,7 @@ from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
 from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -98,6 +99,11 @@ class PeerState:
     def lacks_actor(self) -> bool:
         """True if the member has not yet told the actor under which it writes."""
         return self.info is None or not self.info.actor
+
+    @property
+    def has_other_disks(self) -> bool:
+        """True if gossip says that the member's disks have changed since its last answer."""
+        return self.info is not None and digest_disks(self.info.disks) != self.member.disks_digest
 
     def can_join(self, layout: Layout) -> bool:
         """Return True if the member has an actor, and uses exactly this layout."""
@@ -412,4 +418,5 @@ def member_status(
         disk=running.disk if running else None,
         traffic=running.traffic if running else None,
         s3=(said.s3 or None) if said else None,
+        disks=said.disks if said else (),
     )

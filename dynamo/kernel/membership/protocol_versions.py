@@ -24,6 +24,7 @@ from dynamo.kernel.wire.protocol import (
     UNKNOWN,
     decode_version,
 )
+from dynamo.kernel.wire.protocol import TWIN_TRIES as DISK_SIZES
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -59,10 +60,11 @@ class ProtocolVersions:
 
     @property
     def _needed(self) -> int:
-        """The version that members need now, or `UNKNOWN`. A host with several members raises it
-        only while the ring has them."""
-        has_further_members = self._layouts.layout.has_further_members
-        return max(self._raised, HOSTS_AND_FEEDS if has_further_members else UNKNOWN)
+        """The version that members need now, or `UNKNOWN`. A host with several members or with
+        disks raises it only while the ring has them."""
+        layout = self._layouts.layout
+        for_processes = HOSTS_AND_FEEDS if layout.has_further_members else UNKNOWN
+        return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
 
     @property
     def speaks(self) -> tuple[int, int]:
@@ -139,6 +141,11 @@ class ProtocolVersions:
             return (
                 f"{runs}, which would damage data that later releases have written to this "
                 f"cluster; upgrade it to release {my_release}"
+            )
+        if newest < self._needed and self._layouts.layout.has_disks:
+            return (
+                f"{runs}, which cannot work with hosts that have several disks; upgrade it to "
+                f"release {my_release}"
             )
         if newest < self._needed:
             return (

@@ -14,15 +14,16 @@ in `dynamo.kernel.ring.placement`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
-from functools import lru_cache
+from collections.abc import Iterable, Iterator
+from functools import cache, lru_cache, partial
 from hashlib import blake2b
 from itertools import chain
 from math import isfinite
 
 import msgspec
 
-from dynamo.kernel.hosts import by_host, divide_partitions, host_of
+from dynamo.kernel.hosts import PROCESSES_MAX, by_host, divide_partitions, host_of
+from dynamo.kernel.ring.disk_shares import divide_by_size, weigh_hosts
 from dynamo.kernel.ring.placement import place_partitions
 
 PARTITIONS_MAX = 2**20
@@ -49,11 +50,20 @@ class RingMember(msgspec.Struct, frozen=True, array_like=True):
     weight: float = 1.0
     """Capacity in relation to other nodes. It must be above 0."""
 
+    size: int = 0
+    """The bytes of its disk (`dynamo.kernel.ring.disk_shares`). If no member of a host has a size,
+    they get equal parts."""
+
+    place: int = 0
+    """It decides which partitions a disk gets. A disk that replaces another one takes its place."""
+
     def __post_init__(self) -> None:
         if not self.name:
             raise ValueError("a member needs a name")
         if not (isfinite(self.weight) and self.weight > 0):
             raise ValueError(f"weight of {self.name}: {self.weight}, must be above 0 and finite")
+        if self.size < 0 or not 0 <= self.place < PROCESSES_MAX:
+            raise ValueError(f"disk of {self.name}: size {self.size} at place {self.place}")
 
 
 class Ring:
@@ -87,11 +97,10 @@ class Ring:
         self._shift = 64 - (partitions.bit_length() - 1)
         firsts = [self._by_name[names[0]] for names in self._by_host.values()]
         self._zones = [member.zone for member in firsts]
-        weights = [float(member.weight) for member in firsts]
+        self._sizes = [sum(self._by_name[n].size for n in ns) for ns in self._by_host.values()]
+        weights = weigh_hosts([float(member.weight) for member in firsts], self._sizes)
         self._placed = place_partitions(self.hosts, self._zones, weights, partitions, copies)
-        counts = set(map(len, self._by_host.values()))
-        divided = {count: divide_partitions(partitions, count) for count in counts}
-        self._processes = [(names, divided[len(names)]) for names in self._by_host.values()]
+        self._processes = list(self._divide_hosts())
         """For each host its members, and the index of the member for each partition."""
         self._owners = [self._members_for(p, hosts) for p, hosts in enumerate(self._placed.owners)]
         self._held = Counter(chain.from_iterable(self._owners))
@@ -160,11 +169,23 @@ class Ring:
         """Return the number of partitions that a member should own.
 
         It is proportional to the weight, as far as one copy per host and the spread over zones
-        allow. The members of a host have equal parts of its share. Raises `KeyError` if the member
-        is not in the ring.
+        allow. The members of a host divide its share by size, or else equally. Raises `KeyError`
+        if the member is not in the ring.
         """
-        host = host_of(self._by_name[name].name)
-        return self._placed.shares[self._numbers[host]] / len(self._by_host[host])
+        size, host = self._by_name[name].size, host_of(name)
+        share, whole = self._placed.shares[self._numbers[host]], self._sizes[self._numbers[host]]
+        return share * size / whole if whole else share / len(self._by_host[host])
+
+    def _divide_hosts(self) -> Iterator[tuple[tuple[str, ...], list[int]]]:
+        """Yield the members of each host, and for each partition the position of its member."""
+        divide_equally = cache(partial(divide_partitions, self.partitions))
+        for number, names in enumerate(self._by_host.values()):
+            if self._sizes[number]:
+                owned = {p for p, hosts in enumerate(self._placed.owners) if number in hosts}
+                disks = [(self._by_name[name].size, self._by_name[name].place) for name in names]
+                yield names, divide_by_size(self.partitions, owned, disks)
+            else:
+                yield names, divide_equally(len(names))
 
     def _members_for(self, partition: int, hosts: Iterable[int]) -> tuple[str, ...]:
         """Return the member for a partition of each of these hosts, which are given as numbers."""
@@ -211,6 +232,9 @@ def position(bucket_id: bytes, key: bytes) -> bytes:
 
 
 def _digest(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:
-    plain = [(member.name, member.zone, float(member.weight)) for member in members]
+    # A ring without sizes has the version that earlier releases compute.
+    plain = [
+        (m.name, m.zone, float(m.weight), m.size, m.place)[: 5 if m.size else 3] for m in members
+    ]
     text = msgspec.msgpack.encode((_FORMAT, partitions, copies, plain))
     return blake2b(text, digest_size=8).hexdigest()

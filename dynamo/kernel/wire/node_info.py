@@ -7,6 +7,7 @@ import msgspec
 from dynamo.errors import PeerBroke
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
@@ -121,6 +122,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
 
     met: tuple[int, ...] = ()
     """The versions of the releases before 0.2.0 that members of this cluster have run."""
+
+    disks: tuple[HostDisk, ...] = ()
+    """The disks of the host, if this is its first member."""
 
     @property
     def versions(self) -> tuple[int, int]:

@@ -81,7 +81,7 @@ def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
 def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
     """Return a member as it is sent to clients. `ring` is the one that reads use."""
     fields, traffic = attrs.asdict(member, recurse=False), member.traffic
-    del fields["traffic"], fields["started"]
+    del fields["traffic"], fields["started"], fields["disks"]
     return ProcessJson(
         **fields,
         started=None if member.started is None else timestamp(int(member.started * 1000)),

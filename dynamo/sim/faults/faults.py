@@ -18,6 +18,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
+from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChanges
 from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from dynamo.sim.world.world import World
 
 FAILURES: dict[str, str] = {**LINK_KINDS, **PROCESS_KINDS, **DISK_KINDS}
-KINDS: dict[str, str] = {**FAILURES, **RING_KINDS}
+KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
 """Every kind of fault, with a sentence that explains it."""
 
 STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
@@ -230,6 +231,7 @@ class Faults:
         self._processes = Processes(world, self._look)
         self._disks = Disks(world, self._processes, oracle)
         self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_well)
+        self._host_disks = DiskChanges(world, self._processes, self._disks, oracle)
         if len(world.names) > len(world.counts):
             world.schedule.callLater(0.0, SimulatedSupervisor(world, self._processes, oracle).look)
         self._active: dict[int, PlannedFault] = {}
@@ -317,12 +319,14 @@ class Faults:
     def _are_links_well(self) -> bool:
         return not any(fault.kind in LINK_KINDS for fault in self._active.values())
 
-    def _part(self, kind: str) -> Links | Processes | Disks | Rings:
+    def _part(self, kind: str) -> Links | Processes | Disks | Rings | DiskChanges:
         """Return the part that injects faults of this kind."""
         if kind in LINK_KINDS:
             return self._links
         if kind in RING_KINDS:
             return self._rings
+        if kind in HOST_DISK_KINDS:
+            return self._host_disks
         return self._processes if kind in PROCESS_KINDS else self._disks
 
     def _begin(self, number: int, fault: PlannedFault) -> None:

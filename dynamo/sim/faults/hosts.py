@@ -15,6 +15,7 @@ import attrs
 
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.storage.state.layout_store import OUT_ROW
+from dynamo.sim.faults.host_disks import FOR_GOOD
 from dynamo.sim.faults.network import FIREWALLS
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.faults.ring_changes import RING_KINDS
@@ -125,6 +126,19 @@ class SimulatedSupervisor:
                     self._forget_if_out(name, is_wanted)
                 elif is_wanted and first.node and not {host, name} & self.processes.owner.keys():
                     self._start_empty(name, first.config.node.weight)
+            self._forget_disks(host)
+
+    def _forget_disks(self, host: str) -> None:
+        """Take the disks off the list that have left the ring."""
+        disks, layout = self.world.disks[host], self.oracle.layout
+        sized = {m.name for m in (*layout.members, *layout.second_members) if m.size}
+        for disk in disks.listed:
+            name = member_name(host, disk.index)
+            is_out = name in self.world.absent if disk.index else name not in sized
+            if is_out and disk.state != "stays" and (disk.index or layout.stage == "steady"):
+                disks.listed = tuple(other for other in disks.listed if other is not disk)
+                if self.processes.owner.get(name) == FOR_GOOD:
+                    del self.processes.owner[name]
 
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:
         """Forget a process that has ended, is in no ring, and will not join with its disk."""

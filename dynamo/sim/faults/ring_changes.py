@@ -165,6 +165,8 @@ class Rings:
         ]
         if len(free) < len(members) or name not in staying or not layout.in_ring(name):
             return f"{name} down or not in the ring"
+        if fault.kind == "recount" and world.disks[name].listed:
+            return f"{name} has a process for each disk"
         if fault.kind in GOING and len(staying) <= STAYING_MIN:
             return "too few members would stay"
         if fault.kind == "remove" and not self._are_most_there(layout, name):

@@ -123,7 +123,8 @@ INVARIANTS: dict[str, Description] = {
     "I20": Description(
         "Durable",
         "Copies lie on different hosts. At rest, no host has a record twice. The W nodes that have "
-        "an acknowledged write run on W hosts.",
+        "an acknowledged write run on W hosts. Each disk has its share by size, and leaves the "
+        "ring only as its operator has said.",
     ),
     "I21": Description(
         "Feeds",

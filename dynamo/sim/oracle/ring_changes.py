@@ -23,6 +23,7 @@ from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, describe
 from dynamo.sim.oracle.disk_registry import DiskRegistry
+from dynamo.sim.oracle.host_disks import unasked_changes, uneven_shares
 from dynamo.sim.oracle.liveness import sees
 from dynamo.sim.oracle.operations import OperationChecks, keeps_siblings, n_r_w
 from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecks
@@ -101,6 +102,10 @@ class RingChecks:
 
     def _changed(self, before: Layout, layout: Layout, waited_s: float) -> None:
         """Run the checks that are due when a new layout is decided, `waited_s` after the last."""
+        if layout.has_disks or any(disks.listed for disks in self.world.disks.values()):
+            ring = self._ring(layout.next_members)
+            for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
+                self.live.broken("I20", text)
         if before.stage != "steady":
             self._look_at(before)
             self.moving.followed(before, layout, self._unseen, waited_s)
@@ -180,7 +185,7 @@ class RingChecks:
         """Return what is missing until the ring is at rest, or "".
 
         At rest, all nodes of the cluster use the same steady layout. It contains each host with
-        the weight and the processes from its configuration.
+        the weight, the processes and the disks from its configuration.
         """
         latest, world = self.latest, self.world
         if latest.stage != "steady":
@@ -189,13 +194,23 @@ class RingChecks:
         if behind:
             return f"{', '.join(behind)} have not adopted {latest}."
         hosts = {name: world.hosts[name].config.node for name in world.present() if is_first(name)}
-        wanted = {
-            member_name(name, index): host.weight
-            for name, host in hosts.items()
-            for index in range(host.processes)
+        sizes = {
+            member_name(name, disk.index): disk.size
+            for name in hosts
+            for disk in world.disks[name].listed
+            if disk.state == "stays"
         }
-        weights = {m.name: m.weight for m in latest.members}
-        return "" if wanted == weights else f"The weights are {weights}, but should be {wanted}."
+        wanted = {
+            member: (host.weight, sizes.get(member, 0))
+            for name, host in hosts.items()
+            for member in world.wanted_of(name)
+        }
+        weights = {m.name: (m.weight, m.size) for m in latest.members}
+        return (
+            ""
+            if wanted == weights
+            else f"The weights and sizes are {weights}, but should be {wanted}."
+        )
 
     # Where data has to be.
 

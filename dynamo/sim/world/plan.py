@@ -145,6 +145,9 @@ class Plan:
     room: int = 1
     """The number of processes that a host may get during the run."""
 
+    disks: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
+    """For each host that begins with disks, the size of each process. The first may have 0."""
+
 
 class Script:
     """A part of a plan while it is drawn. Its operations are numbered from `first`."""

@@ -18,7 +18,7 @@ of the whole host is one of all its `processes_of`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
 from random import Random
@@ -32,6 +32,7 @@ from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import by_host, host_of, index_of, is_first, member_name
+from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
@@ -79,7 +80,8 @@ class World:
     configuration of each node, by section. For `listen` they only have the port of each API.
     `write` receives the lines of the trace. They are
     recorded from the start if `traced` is true. `processes` has the number of processes that hosts
-    begin with, if that is not 1. A host has machines for at least `room` processes.
+    begin with, if that is not 1. A host has machines for at least `room` processes. `disks` is
+    as in `Plan`.
     """
 
     def __init__(
@@ -93,6 +95,7 @@ class World:
         traced: bool = False,
         processes: Mapping[str, int] | None = None,
         room: int = 1,
+        disks: Mapping[str, Sequence[int]] | None = None,
     ) -> None:
         self.seed = seed
         self.schedule = Schedule()
@@ -105,6 +108,10 @@ class World:
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
+        self.disks = {host: HostDisks() for host in hosts}
+        """The disks that each host lists. If it has any, they decide in place of its count."""
+        for host, sizes in (disks or {}).items():
+            self.disks[host].listed = tuple(HostDisk(i, s, i) for i, s in enumerate(sizes) if s)
         self.names = [member_name(h, i) for h in hosts for i in range(max(self.counts[h], room))]
         """The names of all machines for nodes."""
         self._by_host = by_host(self.names)
@@ -167,6 +174,9 @@ class World:
 
     def wanted_of(self, host: str) -> tuple[str, ...]:
         """Return the members that the configuration of a host asks for."""
+        if listed := self.disks[host].listed:
+            staying = {0, *(disk.index for disk in listed if disk.state == "stays")}
+            return tuple(member_name(host, index) for index in sorted(staying))
         return self._by_host[host][: self.counts[host]]
 
     def present(self) -> list[str]:
@@ -212,6 +222,7 @@ class World:
             random_bytes=rng.randbytes,
             wall_clock=host.wall,
             open_disk=host.drive.open,
+            disks=self.disks[host_of(name)],
         )
         node = OpenNode(start, env)
         # A node that has left the cluster ends its process.

@@ -36,6 +36,9 @@ SPEAKS_TLS = b"t"
 _INVITED = re.compile(rb"p(\d{1,4});")
 """The part of the metadata that tells `MemberRecord.invited`."""
 
+_DISKS = re.compile(rb"d(\d{1,10});")
+"""The part of the metadata that tells `MemberRecord.disks_digest`."""
+
 FIXED_BYTES = 80
 """An upper bound for the numbers and headers in an encoded record."""
 
@@ -85,7 +88,7 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     weight: float = 1.0
     """Share of the data relative to other members."""
     meta: bytes = b""
-    """Data that the member publishes. Only `speaks_tls` and `invited` have a meaning here."""
+    """Data that the member publishes. Only the properties below give it a meaning here."""
     layout: int = 0
     """Version of the layout that all requests of this member use (its acked layout)."""
     synced: int = 0
@@ -111,6 +114,12 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
         """The number of processes that may take part, if this is the first member of their host."""
         found = _INVITED.search(self.meta)
         return int(found[1]) if found else 1
+
+    @property
+    def disks_digest(self) -> int:
+        """A number that changes with the disks that the member tells of, or 0 if it has none."""
+        found = _DISKS.search(self.meta)
+        return int(found[1]) if found else 0
 
     @property
     def is_running(self) -> bool:
@@ -160,6 +169,11 @@ _encode = msgspec.msgpack.Encoder().encode
 def with_invited(meta: bytes, count: int) -> bytes:
     """Return the metadata of a member that invites `count` processes, itself included."""
     return _INVITED.sub(b"", meta) + (b"p%d;" % count if count > 1 else b"")
+
+
+def with_disks_digest(meta: bytes, digest: int) -> bytes:
+    """Return the metadata of a member whose disks have this digest."""
+    return _DISKS.sub(b"", meta) + (b"d%d;" % digest if digest else b"")
 
 
 def is_name(text: str) -> bool:

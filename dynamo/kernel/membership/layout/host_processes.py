@@ -3,12 +3,14 @@
 The first member of a host speaks for all its members (`dynamo.kernel.hosts`). It *invites* the
 others by gossip, once it has found its cluster and no member runs an earlier release. Until then
 nobody sees them (`dynamo.kernel.gossip.swim.joining`). When they are ready, the whole host joins in
-one change. A new number of processes, a new zone and a new weight are one change, too.
+one change. A new number of processes, a new zone and a new weight are one change, too. So is
+each change of its disks (`dynamo.kernel.ring.layout.host_disks`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import takewhile
 
 import attrs
@@ -16,12 +18,14 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.gossip.swim.member import Role
-from dynamo.kernel.hosts import index_of, is_first, member_name
+from dynamo.kernel.hosts import host_of, index_of, is_first, member_name
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.ring.layout.layout import NONE, Layout
+from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_with_disks
+from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import TWIN_TRIES as DISK_SIZES
 from dynamo.text.phrases import spoken_names
 
 GATHER_S = 15.0
@@ -33,11 +37,13 @@ ready, and the others join later."""
 class HostMembers:
     """The members that hosts should have in the ring.
 
-    `me` is this node as it is configured, and `count` the number of processes of its host.
+    `me` is this node as it is configured, and `count` the number of processes of its host. If the
+    host has `disks`, these decide in place of the count.
     """
 
     me: RingMember
     count: int
+    disks: HostDisks
     peers: PeerTable
     protocol: ProtocolVersions
     clock: IReactorTime
@@ -50,11 +56,31 @@ class HostMembers:
 
         Those that the ring has are among them also if the count is lower, because they must leave.
         """
-        allowed = 1 if self.count == 1 or self._older_members(layout) else self.count
-        return max(allowed, len(layout.members_of(self.me.name)))
+        if listed := self.disks.listed:
+            count, version = 1 + max(disk.index for disk in listed), DISK_SIZES
+        else:
+            count, version = self.count, HOSTS_AND_FEEDS
+        allowed = 1 if count == 1 or self._older_members(layout, version) else count
+        return max([allowed, *(1 + index_of(name) for name in layout.members_of(self.me.name))])
+
+    def has_disks(self, layout: Layout) -> bool:
+        """Return True if this host lists disks, or if the ring remembers that it had some."""
+        if self.disks.listed or not layout.has_disks:
+            return bool(self.disks.listed)
+        return any(member.size for member in on_host(layout.next_members, host_of(self.me.name)))
+
+    def lost_members(self) -> list[str]:
+        """Return the members of this host whose disks an operator has given up."""
+        return [member_name(self.me.name, d.index) for d in self.disks.listed if d.state == "lost"]
 
     def own_members(self, layout: Layout) -> tuple[RingMember, ...]:
         """Return the members that this host should ask for now, or () if it waits to join."""
+        if self.has_disks(layout):
+            present = on_host(layout.next_members, self.me.name)
+            if self._older_members(layout, DISK_SIZES):
+                return present
+            ready, absent = self._with_disks(self.me, layout)
+            return (self._has_gathered(len(ready), len(ready) + len(absent)) and ready) or present
         count = min(self.count, self.invited(layout))
         ready = self._ready(self.me, count, layout)
         if self._has_gathered(len(ready), count):
@@ -66,12 +92,24 @@ class HostMembers:
         firsts = self.peers.founders(self.me)
         if not firsts or self._older_members(NONE):
             return firsts
-        counts = {first: self._count_of(first.name) for first in firsts}
-        ready = [m for first, count in counts.items() for m in self._ready(first, count, NONE)]
-        return ready if self._has_gathered(len(ready), sum(counts.values())) else ()
+        ready: list[RingMember] = []
+        wanted = 0
+        for first in firsts:
+            if self._disks_of(first.name) and not self._older_members(NONE, DISK_SIZES):
+                own, absent = self._with_disks(first, NONE)
+                wanted += len(own) + len(absent)
+            else:
+                own = self._ready(first, self._count_of(first.name), NONE)
+                wanted += self._count_of(first.name)
+            ready += own
+        has_me = any(member.name == self.me.name for member in ready)
+        return ready if self._has_gathered(len(ready), wanted) and has_me else ()
 
     def joiners(self, layout: Layout) -> list[tuple[RingMember, ...]]:
-        """Return the members of each other host that wants to join, and can be added as a whole."""
+        """Return the members of each other host that wants to join, and can be added as a whole.
+
+        A host with disks asks for itself, and does not say that it joins.
+        """
         firsts = [first for first, is_ready in self.peers.joiners(layout).items() if is_ready]
         if layout.has_further_members or any(
             self._count_of(m.name) > 1 for m in (self.me, *firsts)
@@ -83,17 +121,21 @@ class HostMembers:
         return [own for own in hosts if len(own) == self._count_of(own[0].name)]
 
     def is_unwanted(self, layout: Layout) -> bool:
-        """Return True if this process is above the count of its host, and in no ring.
+        """Return True if this process is in no ring, and its host has no use for it.
 
         A process without a layout first waits a while, because a ring may have it.
         """
-        if index_of(self.me.name) < self.count or layout.knows(self.me.name):
+        index, listed = index_of(self.me.name), self.disks.listed
+        staying = [0, *(disk.index for disk in listed if disk.state == "stays")]
+        if index in (staying if listed else range(self.count)) or layout.knows(self.me.name):
             return False
         return layout.version > 0 or self._has_gathered(0, 1)
 
     def why_fewer(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
         name, there = self.me.name, len(layout.members_of(self.me.name))
+        if is_first(name) and self.disks.listed and layout.version:
+            return self._why_fewer_disks(layout)
         if not is_first(name) or not 0 < there < self.count:
             return ""
         uses = f"{name} uses {there} of its {self.count} processes"
@@ -105,28 +147,66 @@ class HostMembers:
             return f"{uses}, because {absent} is not ready. The log of {name} says why."
         return ""
 
-    def _older_members(self, layout: Layout) -> list[str]:
-        """Return the members that would take further members for hosts, and misplace all data."""
+    def _why_fewer_disks(self, layout: Layout) -> str:
+        name = self.me.name
+        if older := self._older_members(layout, DISK_SIZES):
+            return (
+                f"The disks of {name} get their shares only when all members run this release. "
+                f"Upgrade {spoken_names(older)}."
+            )
+        ready, absent = self._with_disks(self.me, layout)
+        if absent and self._has_gathered(len(ready), len(ready) + len(absent)):
+            return (
+                f"{name} does not use its disk {absent[0].folder} yet, because the process for it "
+                f"is not ready. The log of {name} says why."
+            )
+        return ""
+
+    def _older_members(self, layout: Layout, version: int = HOSTS_AND_FEEDS) -> list[str]:
+        """Return the members that would take further members for hosts, or ignore their sizes.
+        They would misplace all data."""
         if not layout.version:
-            return [n for n in self.peers.by_name if self.protocol.version_of(n) < HOSTS_AND_FEEDS]
-        if self.protocol.all_speak(HOSTS_AND_FEEDS):
-            return []
-        return self.protocol.members_before(HOSTS_AND_FEEDS)
+            return [n for n in self.peers.by_name if self.protocol.version_of(n) < version]
+        return [] if self.protocol.all_speak(version) else self.protocol.members_before(version)
 
     def _count_of(self, host: str) -> int:
         record = self.peers.record(host)
+        if self._disks_of(host):
+            return 1  # Its further members must not get equal parts.
         return self.count if record is None else record.invited
+
+    def _disks_of(self, host: str) -> tuple[HostDisk, ...]:
+        if host == self.me.name:
+            return self.disks.listed
+        peer = self.peers.by_name.get(host)
+        return () if peer is None or peer.info is None else peer.info.disks
+
+    def _with_disks(
+        self, first: RingMember, layout: Layout
+    ) -> tuple[tuple[RingMember, ...], list[HostDisk]]:
+        """Return the members that a host with disks can have now, and the disks to wait for."""
+
+        def is_ready(disk: HostDisk) -> bool:
+            name = member_name(first.name, disk.index)
+            if disk.fault and disk.index:
+                return layout.in_ring(name)  # One that fails while it joins would hold up the ring.
+            return not disk.index or self._is_ready(layout, name)
+
+        disks, present = self._disks_of(first.name), on_host(layout.next_members, first.name)
+        absent = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
+        return members_with_disks(first, disks, present, is_ready), absent
+
+    def _is_ready(self, layout: Layout, name: str) -> bool:
+        """Return True if a further member is in the ring, or can join it."""
+        peer = self.peers.by_name.get(name)
+        if peer is None or peer.member.role is Role.LEAVING or peer.problem:
+            return layout.knows(name)
+        return layout.knows(name) or peer.can_join(layout)
 
     def _ready(self, first: RingMember, count: int, layout: Layout) -> tuple[RingMember, ...]:
         """Return a host's members up to the first one that is neither in the ring nor ready."""
-
-        def is_ready(name: str) -> bool:
-            peer = self.peers.by_name.get(name)
-            if peer is None or peer.member.role is Role.LEAVING or peer.problem:
-                return layout.knows(name)
-            return layout.knows(name) or peer.can_join(layout)
-
-        further = takewhile(is_ready, (member_name(first.name, i) for i in range(1, count)))
+        names = (member_name(first.name, index) for index in range(1, count))
+        further = takewhile(partial(self._is_ready, layout), names)
         return (first, *(replace(first, name=name) for name in further))
 
     def _has_gathered(self, ready: int, wanted: int) -> bool:

@@ -207,6 +207,8 @@ class LayoutProgress:
         """Return what an operator can do about a host, whose `missing` members hold a change up."""
         host, (name, *_) = missing
         if not self.is_running(name) and self.is_running(host):
+            if any(m.size and belongs_to(m.name, host) for m in self._mine.ring.members):
+                return f"Its disk {name} is away. `dynamo doctor` says what to do."
             return f"Its process {name} is down. The log of {host} says why."
         if not self.is_running(name):
             return (

@@ -4,7 +4,7 @@
 proposes a new layout for these reasons:
 
 - to found a cluster, together with other nodes that have none;
-- to join the ring, or to change the zone, the weight or the processes of this node's host in it;
+- to join the ring, or to change the zone, weight, processes or disks of this node's host in it;
 - to take the next step of a change that is under way, as soon as all members are ready.
 
 Only the first member of a host does so. The next step is proposed by the live host of the ring
@@ -468,8 +468,9 @@ class LayoutService:
             self.min_layout = layout.version
         named = self._layout_store.node_state.actor != ""
         role = Role.ACTIVE if named and layout.in_ring(self.me.name) else Role.JOINING
-        if layout.version and not (is_first(self.me.name) or layout.knows(self.me.name)):
-            role = Role.ACTIVE  # Otherwise a joiner of an earlier release would add it as a host.
+        may_be_added = is_first(self.me.name) and not self._host.processes.has_disks(layout)
+        if layout.version and not (may_be_added or layout.knows(self.me.name)):
+            role = Role.ACTIVE  # Otherwise another joiner would add it as a host with one process.
         # A removed member says that it leaves. Otherwise others would add it again.
         role = Role.LEAVING if self._layout_store.out else role
         self._host.update_description(
@@ -491,6 +492,11 @@ class LayoutService:
         if layout.stage != "going" and set(own) != set(mine):
             may = self._may_ask_now(layout) and (layout.knows(me.name) or self._host.is_reached())
             return (lambda base: self._with_own_host(base, layout.version)) if may else None
+        lost = self._host.processes.lost_members()
+        if lost and layout.stage == "coming" and self._without_lost(layout, layout.version):
+            return lambda base: self._without_lost(base, layout.version)
+        if any(self.progress.can_drop_old_ring(layout, name) for name in lost):
+            return lambda base: base.finish() if base.version == layout.version else None
         if layout.stage == "steady":
             # This node may have forgotten a vote on the next version. If that version repeats the
             # present ring, the node can vote on the one after it as usual.
@@ -524,7 +530,12 @@ class LayoutService:
         members = base.next_members
         for host in (own, *processes.joiners(base)):
             members = with_member(members, *host)
-        return base.change(members)
+        return base.change(members, lost=processes.lost_members())
+
+    def _without_lost(self, base: Layout, version: int) -> Layout | None:
+        """Return the layout that waits no longer for disks that were lost while they left."""
+        lost = self._host.processes.lost_members()
+        return base.change(base.next_members, lost=lost) if base.version == version else None
 
     def _may_ask_now(self, layout: Layout) -> bool:
         """Return True if this node may ask now to join the ring.

@@ -206,7 +206,8 @@ def refusal_reason(
         return Refused(
             "not_a_host",
             f"{name} is one process of {host_of(name)}. Name the whole host. To have fewer "
-            f"processes, lower node.processes on {host_of(name)} and restart it.",
+            f"processes, lower node.processes on {host_of(name)} and restart it. For fewer disks, "
+            "use `dynamo disk remove`.",
         )
     if layout.stage == "going":
         return Refused("change_under_way", NEARLY_THROUGH)
@@ -232,7 +233,7 @@ def why_not(
 def _changed(member: RingMember, change: RingChange) -> RingMember:
     zone = member.zone if change.zone is None else change.zone
     weight = member.weight if change.weight is None else change.weight
-    return RingMember(member.name, zone, weight)
+    return RingMember(member.name, zone, weight, member.size, member.place)
 
 
 def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused | None:

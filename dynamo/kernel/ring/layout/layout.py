@@ -135,6 +135,11 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """True if a host has several members. Releases before 0.3.0 would take them for hosts."""
         return not all(map(is_first, self.names()))
 
+    @cached_property
+    def has_disks(self) -> bool:
+        """True if a member has a size. Releases before 0.4.0 would compute other owners."""
+        return any(member.size for member in (*self.members, *self.second_members))
+
     def continues(self, earlier: Layout) -> bool:
         """Return True if the ring of an earlier layout has become the ring of this one.
 
@@ -147,17 +152,20 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         assert self.version == 0, "a cluster is founded once"
         return Layout(1, birth, _sorted(members), key=key)
 
-    def change(self, members: Iterable[RingMember], removed: str = "") -> Layout | None:
+    def change(
+        self, members: Iterable[RingMember], removed: str = "", lost: Iterable[str] = ()
+    ) -> Layout | None:
         """Return the layout that makes `members` the pending ring, or None if nothing changes.
 
         An unfinished change is replaced. If `members` is the present ring, the change is cancelled.
         This is not possible while the old ring is draining, which ends soon by itself. `removed` is
-        a host that is not in `members` because it is gone for good.
+        a host that is not in `members` because it is gone for good. `lost` are single members
+        whose disks are.
         """
         wanted = _sorted(members)
         assert self.stage != "going", "the old ring has to drain before the next change"
         leaving = self._names[0] - {member.name for member in wanted}
-        gone = tuple(sorted(leaving & {*self.removed, *self.members_of(removed)}))
+        gone = tuple(sorted(leaving & {*self.removed, *self.members_of(removed), *lost}))
         if wanted == self.next_members and gone == self.removed:
             return None
         if wanted == self.members:

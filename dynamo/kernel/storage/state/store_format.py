@@ -21,11 +21,15 @@ FORMATS = {
     3: "packed records",
     4: "table `proposals`, and the rows of conditional writes",
     5: "logs in table `feeds`",
+    6: "layouts whose members have sizes",
 }
 """Every format that this release can read, with what it has added."""
 
 USUAL = 3
 """The format that every store has at least, once this release has used it."""
+
+SIZED_MEMBERS = 6
+"""The format of a store that has had a layout with disks."""
 
 PREFIX = b"format"
 """The beginning of the row's key. A blank and the number follow, except in format 1."""

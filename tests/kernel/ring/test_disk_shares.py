@@ -1,0 +1,74 @@
+"""Tests how hosts with disks get their shares, and divide them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+
+import pytest
+
+from dynamo.kernel.hosts import member_name
+from dynamo.kernel.ring.ring import Ring, RingMember
+
+Q = 256
+
+
+def host(name: str, sizes: Sequence[int]) -> list[RingMember]:
+    return [RingMember(member_name(name, i), size=size, place=i) for i, size in enumerate(sizes)]
+
+
+def moves(before: Ring, after: Ring) -> list[tuple[set[str], set[str]]]:
+    """Return for each partition that changes hands its old owners and its new ones."""
+    pairs = [(set(before.owners(p, 3)), set(after.owners(p, 3))) for p in range(Q)]
+    return [(old - new, new - old) for old, new in pairs if old != new]
+
+
+def room(ring: Ring) -> float:
+    """Return the bytes of files that fit until the first disk is full."""
+    return min(m.size * Q / ring.partitions_owned(m.name) for m in ring.members if m.size)
+
+
+@pytest.mark.parametrize("hosts", [3, 5])
+def test_disks_of_one_two_and_four_parts_give_nearly_all_their_room(hosts: int) -> None:
+    ring = Ring([m for n in range(hosts) for m in host(f"n{n}", (0, 100, 200, 400))], Q, 3)
+    assert room(ring) >= 0.9 * hosts * 700 / 3
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_disk_has_less_than_its_part_and_a_member_without_one_is_never_asked(seed: int) -> None:
+    rng = Random(seed)
+    sizes = {f"n{n}": [0, *rng.choices(range(1, 10**13), k=rng.randint(1, 5))] for n in range(5)}
+    ring = Ring([m for name in sizes for m in host(name, sizes[name])], Q, 3)
+    for name, own in sizes.items():
+        owned = [ring.partitions_owned(member) for member in ring.members_of(name)]
+        assert all(n >= sum(owned) * size // sum(own) for n, size in zip(owned, own, strict=True))
+    assert all(sizes.keys().isdisjoint(ring.ranking(partition)) for partition in range(Q))
+
+
+def test_hosts_with_disks_share_by_size_and_the_others_keep_their_shares() -> None:
+    plain = [RingMember(f"p{n}") for n in range(6)]
+    ring = Ring([*plain, *host("a", (0, 100)), *host("b", (100, 200))], Q, 3)
+    shares = [ring.share(name) for name in ("p0", "a", "a/2", "b", "b/2")]
+    assert shares == pytest.approx([96, 0, 48, 48, 96])
+
+
+def test_a_new_disk_in_the_place_of_an_old_one_takes_exactly_its_partitions() -> None:
+    others = [m for n in range(4) for m in host(f"n{n}", (0, 1, 2))]
+    first, small, large = host("x", (0, 1, 4))
+    new = RingMember("x/4", size=small.size, place=small.place)
+    before, after = (Ring([*others, first, disk, large], Q, 3) for disk in (small, new))
+    assert moves(before, after) == [({"x/2"}, {"x/4"})] * before.partitions_owned("x/2")
+
+
+def test_processes_keep_their_partitions_when_they_become_disks() -> None:
+    before, same, more = (
+        Ring(host("n1", sizes), Q, 3) for sizes in ((0, 0, 0, 0), (1, 1, 1, 1), (1, 1, 1, 1, 4))
+    )
+    assert not moves(before, same)
+    assert len(moves(before, more)) < 1.2 * more.partitions_owned("n1/5")
+
+
+def test_every_release_computes_these_owners() -> None:
+    ring = Ring(host("n1", (0, 1, 2, 4)), 16, 3)
+    assert "".join(ring.owners(p, 1)[0][-1] for p in range(16)) == "4434443333444422"
+    assert ring.version != Ring(host("n1", (0, 1, 2, 5)), 16, 3).version
