@@ -145,7 +145,7 @@ events:                    # changes of buckets, for other programs; see docs/EV
 log:
   format: text             # text: one line for each event; json: one JSON object for each event
   level: info              # critical, error, warn, info, debug or trace
-  audit: null              # a file for the audit log, e.g. ./audit.log: who did what, and who was
-                           # refused, as one JSON object on each line
-  audit_scope: changes     # changes: of keys, rights, buckets and the ring
+  audit_bytes: 200MB       # room for the audit log, which `dynamo audit` searches; 0 for none
+  audit: null              # a file for a copy of it, e.g. ./audit.log, with JSON on each line
+  audit_scope: changes     # changes: deletes, refusals, and changes of keys, buckets and the ring
                            # all: also every request for a file

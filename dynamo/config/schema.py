@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.settings import Seconds, Settings
+from dynamo.kernel.settings import Bytes, Seconds, Settings
 
 KEEP_S = 7 * 86400.0
 """Seconds for which the reader of a feed may stay away, unless the operator sets another time."""
@@ -105,10 +105,13 @@ class LogConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     level: Literal["critical", "error", "warn", "info", "debug", "trace"] = "info"
 
     audit: Path | None = None
-    """A file that records who changed or was refused what. None means that nothing is recorded."""
+    """A file that gets a copy of the audit log, or None."""
+
+    audit_bytes: Bytes = 200 * 1000**2
+    """Room for the audit log in the data directory. With 0 it keeps none."""
 
     audit_scope: Literal["changes", "all"] = "changes"
-    """Record only changes of rights, keys, buckets and the ring, or also all requests for files."""
+    """Record only deletes, refusals and changes of keys, buckets and the ring, or all requests."""
 
 
 class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):

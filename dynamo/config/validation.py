@@ -218,6 +218,9 @@ RULES: dict[str, Rule] = {
     "log.format": Rule("a format", "text or json"),
     "log.level": Rule("a level", "critical, error, warn, info, debug or trace"),
     "log.audit": Rule("the path of a file", "e.g. /var/log/dynamo/audit.log, or null for none"),
+    "log.audit_bytes": Rule(
+        "0 or a size of 1 MB or more", "e.g. 200MB", lambda value: value == 0 or value >= 1000**2
+    ),
     "log.audit_scope": Rule("a scope", "changes or all"),
 }
 
