@@ -73,7 +73,7 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     def require_own(sent: bytes) -> None:
         host = _text(sent)
         _require_port(host, other_ports)
-        if host and not _is_own(host, known):
+        if host and not is_own_host(host, known):
             raise _misdirected(host)
 
     def check(head: RequestHead) -> None:
@@ -90,13 +90,18 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     return check
 
 
-def guard_s3(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
+def guard_s3(
+    names: Iterable[str],
+    other_ports: Container[str] = (),
+    is_visit: Callable[[RequestHead], bool] = lambda head: False,
+) -> Guard:
     """Return the guard for the S3 port of a node that has these host names.
 
     `other_ports` are those of its other APIs, each with a colon, such as `:8001`.
 
     A bucket's name may stand before the node's. The S3 API itself decides about pages of other
-    sites, because each bucket has rules for them.
+    sites, because each bucket has rules for them. The visit of a web site (`is_visit`) may name the
+    site's own domain.
     """
     known = frozenset(_without_dot(name.lower()) for name in names)
 
@@ -106,10 +111,17 @@ def guard_s3(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
         _require_port(host, other_ports)
         parents = _without_dot(_PORT.sub("", host)).split(".")
         is_bucket = any(".".join(parents[at:]) in known for at in range(1, len(parents)))
-        if host and not is_bucket and not _is_own(host, known):
+        if host and not is_bucket and not is_own_host(host, known):
             raise _misdirected(host)
 
-    return lambda head: require_own(head.fields.get(b"host", b""))
+    def check(head: RequestHead) -> None:
+        try:
+            require_own(head.fields.get(b"host", b""))
+        except BadRequest:
+            if not is_visit(head):
+                raise
+
+    return check
 
 
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
@@ -160,7 +172,7 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
         raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.", 415)
 
 
-def _is_own(host: str, names: frozenset[str]) -> bool:
+def is_own_host(host: str, names: frozenset[str]) -> bool:
     """Return True if a Host header has a name of this node or any IP address."""
     if host.startswith("["):
         return True

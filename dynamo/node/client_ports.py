@@ -10,6 +10,7 @@ from dynamo.config import Address
 from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
 from dynamo.features.s3.error_answers import describe_error, describe_error_elsewhere
+from dynamo.features.website.hosts import SiteHosts
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
 from dynamo.http.client_ports import ClientPorts
@@ -18,7 +19,6 @@ from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.settings import Settings
 
 
 def build_client_ports(
@@ -33,7 +33,7 @@ def build_client_ports(
     `gate` is None if everybody may do everything, and `s3` is None if the node does not serve S3.
     """
     settings, serve, reactor = kernel.settings, kernel.limits.serve_clients, kernel.env.reactor
-    listen, (api_guard, s3_guard) = settings.listen, _guards(settings)
+    listen, (api_guard, s3_guard) = settings.listen, _guards(kernel)
     sites: list[tuple[Address, Site]] = []
     if listen.admin is not None:
         sites.append((listen.admin, serve(apps, api_guard, gate, describe_error_elsewhere)))
@@ -53,12 +53,20 @@ def build_client_ports(
     return ClientPorts(reactor, sites, factory_of)
 
 
-def _guards(settings: Settings) -> tuple[Guard, Guard]:
+def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
     """Return the guards of the API and of S3, which refuse requests of other sites' web pages."""
+    settings = kernel.settings
     listen, advertise, names = settings.listen, settings.advertise, settings.host_names
     apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
     s3 = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
-    return guard_clients(names, s3 - apis), guard_s3(names, apis - s3)
+    sites = site_hosts(kernel)
+    return guard_clients(names, s3 - apis), guard_s3(names, apis - s3, sites.is_visit)
+
+
+def site_hosts(kernel: Kernel) -> SiteHosts:
+    """Return what finds the web site of a request."""
+    names = frozenset(name.lower() for name in (*kernel.settings.host_names, "localhost"))
+    return SiteHosts(kernel.storage.buckets, names)
 
 
 def client_certificate(

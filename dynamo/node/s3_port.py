@@ -15,8 +15,11 @@ from dynamo.features.object_lock import s3_operations as object_lock
 from dynamo.features.s3.api import S3Api
 from dynamo.features.s3.store import S3Store
 from dynamo.features.webhooks.s3_operations import Notifications
+from dynamo.features.website import s3_operations as website
+from dynamo.features.website.visits import Sites
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.node.client_ports import site_hosts
 
 
 def build_s3(
@@ -39,6 +42,7 @@ def build_s3(
         *lifecycle.operations,
         *notifications.operations,
         *mirrors.operations,
+        *website.operations,
     )
-    names = frozenset(name.lower() for name in (*config.host_names, "localhost"))
-    return S3Api(store, access.gate, names, operations).app
+    hosts = site_hosts(kernel)
+    return S3Api(store, access.gate, hosts.names, operations, Sites(store, access.gate, hosts)).app

@@ -125,6 +125,9 @@ class Presentation(msgspec.Struct, frozen=True, kw_only=True):
     """True if browsers must not run the scripts of an HTML file. They would run on behalf of other
     files of the same host."""
 
+    status: int = 200
+    """The status for the whole file."""
+
 
 USUAL = Presentation()
 
@@ -158,7 +161,7 @@ async def serve_version(
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
     if shown.is_sandboxed:
         headers.append(_SANDBOX)
-    start, stop, status = 0, version.size, 200
+    start, stop, status = 0, version.size, shown.status
     span = shown.part
     has_range = b"range" in fields and (request.method == b"GET" or shown.head_has_ranges)
     if has_range and applies(request.header(b"if-range"), etag):
@@ -170,7 +173,7 @@ async def serve_version(
             covered = b"bytes %d-%d/%d" % (start, stop - 1, version.size)
             headers.append((b"Content-Range", covered))
     if not version.stripped and not version.chunks and KEY_META not in version.meta:
-        body = version.body if status == 200 else version.body[start:stop]
+        body = version.body if span is None else version.body[start:stop]
         return Answer(status, headers, body)
     headers.append((b"Content-Length", b"%d" % (stop - start)))
     if request.method == b"HEAD" or start == stop:

@@ -168,6 +168,7 @@ async def test_each_setting_says_what_it_does_and_does_it(node, browser):
         ("Size limit", {"most": "1.5"}, "None is deleted.", "At most 1.5 GB"),
         ("Size limit", {"most": "0,5 tb"}, "At 500 GB the bucket", "At most 500 GB"),
         ("Other web sites", {"site": "https://Example.com/a"}, "They stay", "may send GET"),
+        ("Web site", {"error": "<b>404.html"}, "only those that are public", "“<b>404.html”"),
         ("Encryption", {}, "They stay as they are.", "New files are encrypted"),
         ("Copies", {"n": "2", "w": "quorum"}, "the nodes adjust them", "2 copies of each file"),
         ("Public access", None, "public at once, also their old", "Anybody with the address"),

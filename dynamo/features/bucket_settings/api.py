@@ -1,4 +1,4 @@
-"""The settings of a bucket that S3 clients set too: versioning, expiry, CORS and encryption.
+"""The settings of a bucket that S3 clients set too: versioning, expiry, CORS and others.
 
 Each setting needs the right that S3 asks for it.
 """
@@ -26,6 +26,7 @@ from dynamo.features.lifecycle.settings import (
 )
 from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.website.rules import WEBSITE, Website, check_pages, decode_site, encode_site
 from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -44,6 +45,7 @@ _ACTIONS = {
     "expiry": "LifecycleConfiguration",
     "cors": "BucketCORS",
     "encryption": "EncryptionConfiguration",
+    "website": "BucketWebsite",
 }
 """The name that each setting has in bucket policies, behind `Get` or `Put`."""
 
@@ -55,6 +57,15 @@ class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
 _CORS = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
 
+class _NewSite(msgspec.Struct, forbid_unknown_fields=True):
+    """The pages of a web site. Its redirect rules stay as they are."""
+
+    index: str = "index.html"
+    """The name of the page that stands for its folder."""
+    error: str = ""
+    """The file to show for what is missing or forbidden."""
+
+
 class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     """Settings of a bucket. Those that are left out stay as they are."""
 
@@ -63,6 +74,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     expiry: NewExpiry | UnsetType = UNSET
     cors: Annotated[list[_NewCorsRule], Meta(description=_CORS)] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
+    website: _NewSite | UnsetType | None = UNSET
 
     def documents(self, properties: BucketProperties) -> dict[str, str]:
         """Return the new texts of a bucket's documents. Raise `BadRequest` if it is not allowed."""
@@ -76,6 +88,8 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
             texts[cors.CORS] = cors.encode_rules(self.cors) if self.cors else ""
         if self.encryption is not UNSET:
             texts[ENCRYPTION] = "AES256" if self.encryption else ""
+        if self.website is not UNSET:
+            texts[WEBSITE] = _site_text(self.website, properties) if self.website else ""
         # A document that stays keeps its stamp, which `latest_null` uses.
         return {name: text for name, text in texts.items() if text != properties.document(name)}
 
@@ -93,6 +107,7 @@ class _Settings(msgspec.Struct):
 
     cors: Sequence[CorsRule] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
+    website: Website | UnsetType | None = UNSET
     locks: bool | UnsetType = UNSET
     """True if files can be locked (S3's Object Lock)."""
 
@@ -111,11 +126,11 @@ class SettingsApi:
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
     @describe("Buckets", needs="GetLifecycleConfiguration", answers={200: _Settings})
     async def get_settings(self, request: Request, bucket: str) -> Answer:
-        """Get the settings of a bucket: versioning, expiry, CORS and encryption."""
+        """Get the settings of a bucket: versioning, expiry, CORS, encryption and its web site."""
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
-            if name != "versioning":  # Whoever may see the other settings may see this one.
+            if name not in ("versioning", "website"):  # Whoever sees the others may see these.
                 rights_of(request).require(f"Get{action}", found.name)
         return json_answer(_settings_json(found))
 
@@ -156,6 +171,7 @@ def _settings_json(bucket: Bucket) -> _Settings:
         other_rules=other_rules,
         cors=cors.decode_rules(properties.document(cors.CORS)),
         encryption=bool(properties.document(ENCRYPTION)),
+        website=decode_site(properties.document(WEBSITE)),
         locks=can_lock(properties),
         public_by_policy=access.is_public,
         public_blocked=access.block.restrict_public_buckets,
@@ -175,6 +191,12 @@ def _versioning_text(wanted: str, properties: BucketProperties) -> str:
         raise _bad("Files in this bucket can be locked, so its versioning stays on.")
     # Old versions stay, so versioning that was on once is only paused.
     return "Suspended" if versioning_of(properties) else ""
+
+
+def _site_text(pages: _NewSite, properties: BucketProperties) -> str:
+    check_pages(pages.index, pages.error)
+    before = decode_site(properties.document(WEBSITE)) or Website()
+    return encode_site(Website(pages.index, pages.error, before.rules))
 
 
 def _check_cors(rules: Sequence[cors.CorsRule]) -> None:

@@ -28,6 +28,7 @@ from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.error_answers import answer_error
 from dynamo.features.s3.errors import code_of
+from dynamo.features.s3.hooks import SiteHooks
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.slow_answers import answer_in_time
@@ -67,12 +68,16 @@ class S3Api:
         gate: AccessGate | None,
         host_names: frozenset[str],
         more_operations: Iterable[S3Operation] = (),
+        sites: SiteHooks | None = None,
     ) -> None:
         self._store, self._gate, self._host_names = store, gate, host_names
+        self._sites = sites
         self._operations = OperationTable((*OPERATIONS, *more_operations))
 
     @app.route("/<rest:path>", methods=METHODS)
     async def serve(self, request: Request, path: str) -> Answer | None:
+        if self._sites is not None and self._sites.is_visit(request):
+            return await self._sites.serve(request)
         request_id = self._store.new_id()
         node = self._store.coordinator.name
         request.more_headers = (

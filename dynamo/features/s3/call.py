@@ -118,7 +118,7 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
     """
     head = request.head
     query = read_query(head.query) if head.query else {}
-    bucket = host_bucket = _bucket_before(head.fields.get(b"host", b""), host_names)
+    bucket = host_bucket = bucket_before(head.fields.get(b"host", b""), host_names)
     raw_key = head.path[1:]
     if not host_bucket:
         raw_bucket, _, raw_key = raw_key.partition(b"/")
@@ -130,7 +130,7 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
 
 
 @lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
-def _bucket_before(header: bytes, host_names: frozenset[str]) -> str:
+def bucket_before(header: bytes, host_names: frozenset[str]) -> str:
     """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
     host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
     if host in host_names:

@@ -16,6 +16,7 @@ from dynamo.features.s3.digests import ObjectBody, SentDigests
 from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
 from dynamo.features.s3.stored_objects import ObjectName, find_allowed
 from dynamo.features.s3.unsupported_headers import refuse_headers
@@ -47,8 +48,10 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     found, version = await read_source(store, call)
     refuse_headers(call, makes_object=True, heeded=OF_WRITES)
     replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
+    redirect = redirect_meta(call)  # That of the source is not copied, as on AWS.
     changes = (
         replaces
+        or bool(redirect)
         or key is not None
         or b"x-amz-storage-class" in call.fields
         or b"versionId=" in call.fields[_SOURCE]
@@ -63,7 +66,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     else:
         kind, meta = version.content_type, shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
-    meta |= store.events.meta_of_origin(call, version if is_onto_itself else None)
+    meta |= redirect | store.events.meta_of_origin(call, version if is_onto_itself else None)
     if key is None:
         key = default_key(bucket)
     require_allowed(bucket, key)

@@ -1,7 +1,7 @@
 """The points at which other features take part in the operations of S3 itself.
 
-`dynamo.node` hands their implementations to `S3Store`. Operations that a feature has of its own are
-an argument of `S3Api`.
+`dynamo.node` hands their implementations to `S3Store`. Operations that a feature has of its own,
+and web sites, are arguments of `S3Api`.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import Protocol
 
 from dynamo.features.s3.call import Headers, S3Call
+from dynamo.http.errors import Answer
+from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Version
 
@@ -50,3 +52,13 @@ class EventHooks(Protocol):
 
         `replaced` is the source of a copy onto itself.
         """
+
+
+class SiteHooks(Protocol):
+    """Web sites. Implemented by `dynamo.features.website.visits.Sites`."""
+
+    def is_visit(self, request: Request) -> bool:
+        """Return True if a request is for a page of a site, and no operation of S3."""
+
+    async def serve(self, request: Request) -> Answer | None:
+        """Answer a visit."""

@@ -19,6 +19,7 @@ from dynamo.features.s3.encryption import (
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.redirects import redirect_headers
 from dynamo.features.s3.store import (
     META,
     S3Store,
@@ -109,7 +110,7 @@ async def _serve(
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
     stored = meta_headers(version, META)
-    stored += encryption_headers(call, version)
+    stored += encryption_headers(call, version) + redirect_headers(version)
     stored += version_headers(found.version_id)
     if version.notes:
         stored += tagging_headers(version) + store.locks.headers_of(version)

@@ -2,7 +2,7 @@
 
 An operation is chosen by the method, by whether there is a bucket and a key, and by the
 *sub-resource*, a query parameter such as `?uploads`. A sub-resource that is not supported gets
-status 501. It never falls through to another operation: `DELETE /bucket?website` must not delete
+status 501. It never falls through to another operation: `DELETE /bucket?metrics` must not delete
 the bucket.
 """
 

@@ -20,7 +20,7 @@ _REFUSED = frozenset(
         b"x-minio-force-delete",  # Delete all versions, and all files in a folder.
     )
 )
-_OF_NEW_OBJECTS = (b"x-amz-acl", b"x-amz-grant-")
+_OF_NEW_OBJECTS = (b"x-amz-acl", b"x-amz-grant-", b"x-amz-website-redirect-location")
 """Beginnings of headers that only have an effect on a new object."""
 _REFUSED_PREFIXES = (
     b"x-amz-grant-",

@@ -33,10 +33,6 @@ _LISTS = {
 }
 """The root element of each list of settings. A setting in such a list has an id."""
 
-_MISSING = {"website": "NoSuchWebsiteConfiguration"}
-"""The error for each setting that does not exist."""
-
-
 operations = Operations()
 
 
@@ -67,7 +63,6 @@ def refuse_s3_control() -> Answer:
 @operations.route("GET /bucket?logging", "GetBucketLogging")
 @operations.route("GET /bucket?metrics", "GetMetricsConfiguration")
 @operations.route("GET /bucket?requestPayment", "GetBucketRequestPayment")
-@operations.route("GET /bucket?website", "GetBucketWebsite")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Tell that a feature is off."""
     call.access.require("configure", call.bucket)
@@ -77,8 +72,8 @@ async def get(store: S3Store, call: S3Call) -> Answer:
         return xml_answer(root, (content,))
     if name in _LISTS and "id" not in call.query:
         return xml_answer(_LISTS[name], (element("IsTruncated", False),))
-    code = _MISSING.get(name, "NoSuchConfiguration")
-    raise S3Error(404, code, f"The bucket has no configuration of this kind: {name}.")
+    why = f"The bucket has no configuration of this kind: {name}."
+    raise S3Error(404, "NoSuchConfiguration", why)
 
 
 @operations.route("PUT /bucket?logging", "PutBucketLogging")
@@ -94,13 +89,6 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [])
 
 
-@operations.route("DELETE /bucket?website", "DeleteBucketWebsite")
-async def delete(store: S3Store, call: S3Call) -> Answer:
-    """Do nothing, because no bucket has the setting that the client wants to delete."""
-    call.access.require("configure", call.bucket)
-    return Answer(204, [])
-
-
 def _setting(call: S3Call) -> str:
     """Return the sub-resource of a call."""
-    return next(name for name in (*_EMPTY, *_LISTS, *_MISSING) if name in call.query)
+    return next(name for name in (*_EMPTY, *_LISTS) if name in call.query)

@@ -14,6 +14,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT
 from dynamo.features.s3.digests import ObjectBody, read_digests
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
+from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.store import S3Store, stored_meta
 from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.http.request_body import read_all
@@ -46,7 +47,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
-        meta=stored_meta(call.fields),
+        meta=stored_meta(call.fields) | redirect_meta(call),
         key=key,
         describe=partial(body.describe, key),
     )

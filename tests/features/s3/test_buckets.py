@@ -127,12 +127,8 @@ def test_a_missing_feature_is_off_and_stays_off(
 
 def test_settings_of_missing_features_are_absent_and_cannot_be_made(node: Node) -> None:
     path = node.make()
-    for setting, code in (
-        ("website", "NoSuchWebsiteConfiguration"),
-        ("inventory&id=a", "NoSuchConfiguration"),
-    ):
-        assert node.ask("GET", f"{path}?{setting}").error == (404, code)
-        assert node.ask("PUT", f"{path}?{setting}", b"<A/>").error == (501, "NotImplemented")
+    assert node.ask("GET", f"{path}?inventory&id=a").error == (404, "NoSuchConfiguration")
+    assert node.ask("PUT", f"{path}?inventory&id=a", b"<A/>").error == (501, "NotImplemented")
     assert node.ask("GET", f"{path}?inventory").text("IsTruncated") == "false"
     assert node.ask("DELETE", f"{path}?website").status == 204
     assert node.ask("HEAD", path).status == 200, "the bucket itself stays"

@@ -339,7 +339,7 @@ def test_a_bulk_delete_that_may_work_later_is_tried_again(
         ("DELETE", "/kept?versionId=null", {"If-Match": "*"}),
         ("PUT", "/kept", {"x-amz-storage-class": "GLACIER"}),
         ("PUT", "/kept", {"x-amz-server-side-encryption": "aws:kms"}),
-        ("PUT", "/kept", {"x-amz-website-redirect-location": "/"}),
+        ("DELETE", "/kept", {"x-amz-website-redirect-location": "/"}),
         ("PUT", "/kept", {"x-amz-write-offset-bytes": "3"}),
         ("PUT", "/kept", {"x-amz-meta-snowball-auto-extract": "true"}),
         ("DELETE", "/kept", {"x-minio-force-delete": "true"}),

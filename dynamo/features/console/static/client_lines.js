@@ -8,7 +8,7 @@ import {session} from "./session.js";
 const REGION = "us-east-1";
 
 /** Return the address for S3 clients, as this browser reaches the node. Null if there is none. */
-function s3Address() {
+export function s3Address() {
   if (!session.s3) return null;
   const port = session.s3.slice(session.s3.lastIndexOf(":") + 1);
   return `${location.protocol}//${location.hostname}:${port}`;

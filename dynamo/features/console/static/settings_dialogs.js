@@ -148,6 +148,22 @@ export function openness(bucket, changed) {
   });
 }
 
+export function website(bucket, changed) {
+  const {index = "index.html", error = ""} = bucket.website ?? {};
+  const page = (label, name, value, more) => html`<label>${label}
+    <input name=${name} value=${value} autocomplete="off" spellcheck="false" placeholder=${more} ?required=${name === "index"}></label>`;
+  ask(changed, {
+    title: "Web site",
+    first: {state: "on"},
+    form: ({state}) => html`${choice("state", "on", "on", "Serve the files as a site", "Its pages run their scripts, on a host name of their own.")}
+      ${bucket.website ? choice("state", "off", "on", "Switch off", "Its redirects are forgotten too.") : nothing}
+      <div ?hidden=${state === "off"}>${page("The page of each folder", "index", index, "index.html")}
+        ${page("The page for what is missing", "error", error, "none")}</div>`,
+    effect: () => "They stay as they are. Visitors get only those that are public.",
+    save: fields => putSettings(bucket, {website: fields.state === "on" ? {index: fields.index, error: fields.error} : null}),
+  });
+}
+
 export function addSite(bucket, changed) {
   const save = async ({site, may}) => {
     // A browser names a site without a path, so a rule with one would never fit.

@@ -1,6 +1,7 @@
 // The settings of a bucket. Each is a sentence, with a button that changes it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
+import {s3Address} from "./client_lines.js";
 import {deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
@@ -41,7 +42,7 @@ export function show([name = ""]) {
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, sites, encryption, copies, deliveries].map(part => part(bucket))}</div>`
+    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, deliveries].map(part => part(bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
 }
@@ -98,6 +99,34 @@ function openness({public: open, public_by_policy: byPolicy, public_blocked: isB
     ${isBlocked && open ? explained("A public access block that was set through S3 overrides this setting.")
       : byPolicy && !open ? nothing : explained(change.OPEN[open ?? ""][1])}
     ${byPolicy ? html`<p class="warn">A policy or an ACL that was set through S3 gives something to everybody.</p>` : nothing}`);
+}
+
+/** Return the address of a bucket's site, or null if no host name can have the bucket's name. */
+function siteAddress(name) {
+  if (!/^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(name)) return null;
+  const address = new URL(s3Address());
+  const host = address.hostname === "127.0.0.1" ? "localhost" : address.hostname;
+  // Nothing can stand before an IP address.
+  return /^[\d.]+$|^\[/.test(host) ? "" : `${address.protocol}//${name}.${host}:${address.port}/`;
+}
+
+function whereIsSite(name) {
+  if (!s3Address()) return html`<p class="warn">This node serves no sites. They need <code>listen.s3</code> in its configuration.</p>`;
+  const address = siteAddress(name);
+  if (address === null) return html`<p class="warn">No browser can reach it, because the bucket's name cannot be a part of a host name.</p>`;
+  return address ? html`<p class="wrap"><a href=${address} target="_blank" rel="noopener noreferrer">${address}</a></p>`
+    : explained(`Its address is ${name}.NAME, with the port of S3. NAME is a host name of this node.`);
+}
+
+function website({name, website: site, public: open, public_by_policy: byPolicy, public_blocked: isBlocked}) {
+  const head = {name: "Web site", term: "Static hosting", isOn: site, open: change.website};
+  if (!site) return setting({...head, state: "Off", button: "Switch on…"}, explained("The bucket can be a site, with an index page for each folder."));
+  const isReadable = session.client === "everybody" || site.moved || ((open || byPolicy) && !isBlocked);
+  const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which an S3 client has set.` : "";
+  return setting({...head, state: "On"}, html`${whereIsSite(name)}
+    ${explained(site.moved ? html`All visitors are sent to <bdi>${readable(site.moved.host)}</bdi>.`
+      : html`Each folder shows its “<bdi>${readable(site.index)}</bdi>”.${site.error ? html` What is missing shows “<bdi>${readable(site.error)}</bdi>”.` : nothing}${rules}`)}
+    ${isReadable ? nothing : html`<p class="warn">Visitors see only public files. Change the public access to open the bucket.</p>`}`);
 }
 
 function sites(bucket) {

@@ -80,6 +80,9 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
         raise S3Error(
             403, "AccessDenied", "A web page of another site may only do what a CORS rule allows."
         )
+    if is_open and not is_allowed and call.host_bucket and b"x-amz-copy-source" in call.fields:
+        # With a copy, the scripts of this bucket could read all others.
+        raise S3Error(403, "AccessDenied", "A web page may only copy if a CORS rule allows it.")
 
 
 @operations.route("GET /bucket?cors", "GetBucketCORS")

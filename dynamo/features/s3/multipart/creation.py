@@ -14,6 +14,7 @@ from dynamo.features.s3.multipart.rights import require_beginning
 from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.store import S3Store, stored_meta
 from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.features.s3.uploads import DEFAULT_TYPE
@@ -37,7 +38,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     refuse_unsupported(call, makes_object=True)
     key, chosen = read_key(call), _read_choice(call)
     bucket = call.known_bucket
-    meta |= stored_meta(call.fields)
+    meta |= stored_meta(call.fields) | redirect_meta(call)
     if chosen is not None:
         meta[CHECKSUM_META] = " ".join(chosen)
     upload = Upload(

@@ -1,0 +1,33 @@
+"""The address to which an object sends the visitors of its bucket's web site."""
+
+from __future__ import annotations
+
+from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import header_value
+
+REDIRECT_META = HIDDEN_MARK + "redirect"
+HEADER = "X-Amz-Website-Redirect-Location"
+BYTES_MAX = 2048
+
+
+def redirect_meta(call: S3Call) -> dict[str, str]:
+    """Return the metadata for the redirect that a new object asks for, if it does."""
+    location = call.header(HEADER.lower())
+    if not location:
+        return {}
+    if len(location.encode()) > BYTES_MAX or not location.startswith(("/", "http://", "https://")):
+        raise S3Error(
+            400,
+            "InvalidRedirectLocation",
+            f"A redirect begins with /, http:// or https://, and has at most {BYTES_MAX} bytes.",
+        )
+    return {REDIRECT_META: location}
+
+
+def redirect_headers(version: Version) -> Headers:
+    """Return the header that tells an S3 client of an object's redirect."""
+    location = version.meta.get(REDIRECT_META)
+    return [(HEADER.encode(), header_value(location))] if location else []

@@ -1,0 +1,155 @@
+"""The configuration of a bucket's web site (`?website`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from xml.etree import ElementTree
+
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
+from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.website.rules import (
+    REDIRECT_STATUSES,
+    RULES_MAX,
+    WEBSITE,
+    Redirect,
+    RedirectRule,
+    Website,
+    check_pages,
+    decode_site,
+    encode_site,
+)
+from dynamo.http.errors import Answer
+
+_ALL = "RedirectAllRequestsTo"
+_HOST = re.compile(r"[0-9A-Za-z\[][!-~]{0,1023}")
+
+operations = Operations()
+
+
+@operations.route("GET /bucket?website", "GetBucketWebsite")
+async def get(store: S3Store, call: S3Call) -> Answer:
+    site = decode_site(read_configuration(call, WEBSITE))
+    if site is None:
+        raise S3Error(404, "NoSuchWebsiteConfiguration", "The bucket is no web site.")
+    return xml_answer(
+        "WebsiteConfiguration",
+        (
+            _redirect_xml(_ALL, site.moved) if site.moved else "",
+            _group("IndexDocument", Suffix=site.index or None),
+            _group("ErrorDocument", Key=site.error or None),
+            element("RoutingRules", None, *map(_rule_xml, site.rules)) if site.rules else "",
+        ),
+    )
+
+
+@operations.route("PUT /bucket?website", "PutBucketWebsite")
+async def put(store: S3Store, call: S3Call) -> Answer:
+    call.access.require("configure", call.bucket)
+    site = _read_site(parse(await read_document(store, call), "WebsiteConfiguration"))
+    await change_configuration(store, call, {WEBSITE: encode_site(site)})
+    return Answer(200, [])
+
+
+@operations.route("DELETE /bucket?website", "DeleteBucketWebsite")
+async def delete(store: S3Store, call: S3Call) -> Answer:
+    await change_configuration(store, call, {WEBSITE: ""})
+    return Answer(204, [])
+
+
+def _read_site(root: ElementTree.Element) -> Website:
+    require_only(root, _ALL, "IndexDocument", "ErrorDocument", "RoutingRules")
+    if (everything := root.find(_ALL)) is not None:
+        require_only(everything, "HostName", "Protocol")
+        moved = _read_redirect(everything)
+        if len(root) > 1 or not moved.host:
+            raise invalid_argument(f"{_ALL} needs a HostName, and nothing can stand beside it.")
+        return Website(moved=moved)
+    index, error = _page(root, "IndexDocument", "Suffix"), _page(root, "ErrorDocument", "Key")
+    check_pages(index, error)
+    listed = root.find("RoutingRules")
+    if listed is None:
+        return Website(index, error)
+    require_only(listed, repeated=("RoutingRule",))
+    if len(listed) > RULES_MAX:
+        raise invalid_request(f"A site has at most {RULES_MAX} routing rules.")
+    return Website(index, error, tuple(map(_read_rule, listed)))
+
+
+def _page(root: ElementTree.Element, name: str, child: str) -> str:
+    found = root.find(name)
+    if found is None:
+        return ""
+    require_only(found, child)
+    return child_text(found, child) or ""
+
+
+def _read_rule(rule: ElementTree.Element) -> RedirectRule:
+    require_only(rule, "Condition", "Redirect")
+    target, condition = rule.find("Redirect"), rule.find("Condition")
+    if target is None or not len(target):
+        raise malformed_xml("A RoutingRule needs a Redirect that changes something.")
+    replacing = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
+    require_only(target, "HostName", "Protocol", "HttpRedirectCode", *replacing)
+    redirect = _read_redirect(target)
+    if redirect.key is not None and redirect.prefix is not None:
+        raise invalid_request("A Redirect has {} or {}, but not both.".format(*replacing))
+    if condition is None:
+        return RedirectRule(redirect)
+    require_only(condition, "KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
+    error = _read_status(condition, "HttpErrorCodeReturnedEquals", (403, 404), "403 or 404")
+    return RedirectRule(redirect, child_text(condition, "KeyPrefixEquals"), error)
+
+
+def _read_redirect(target: ElementTree.Element) -> Redirect:
+    host, protocol = child_text(target, "HostName") or "", child_text(target, "Protocol") or ""
+    if host and (not _HOST.fullmatch(host) or "://" in host):
+        raise invalid_argument("A HostName looks like example.com, without a protocol.")
+    if protocol not in ("", "http", "https"):
+        raise invalid_request("The Protocol is http or https.")
+    statuses = ", ".join(map(str, REDIRECT_STATUSES))
+    return Redirect(
+        host,
+        protocol,
+        key=child_text(target, "ReplaceKeyWith"),
+        prefix=child_text(target, "ReplaceKeyPrefixWith"),
+        status=_read_status(target, "HttpRedirectCode", REDIRECT_STATUSES, f"one of {statuses}"),
+    )
+
+
+def _read_status(
+    parent: ElementTree.Element, name: str, allowed: Container[int], in_words: str
+) -> int | None:
+    text = child_text(parent, name)
+    if text is None:
+        return None
+    if not re.fullmatch(r"\s*[0-9]{3}\s*", text) or int(text) not in allowed:
+        raise invalid_request(f"{name} is {in_words}.")
+    return int(text)
+
+
+def _rule_xml(rule: RedirectRule) -> str:
+    when = _group("Condition", KeyPrefixEquals=rule.prefix, HttpErrorCodeReturnedEquals=rule.error)
+    return element("RoutingRule", None, when, _redirect_xml("Redirect", rule.redirect))
+
+
+def _redirect_xml(name: str, to: Redirect) -> str:
+    return _group(
+        name,
+        HostName=to.host or None,
+        HttpRedirectCode=to.status,
+        Protocol=to.protocol or None,
+        ReplaceKeyPrefixWith=to.prefix,
+        ReplaceKeyWith=to.key,
+    )
+
+
+def _group(name: str, **children: object) -> str:
+    """Return an element with the children that are not None, or "" if all are."""
+    inner = [element(child, value) for child, value in children.items() if value is not None]
+    return element(name, None, *inner) if inner else ""
