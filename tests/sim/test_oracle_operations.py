@@ -175,6 +175,25 @@ def test_a_strict_listing_shows_every_key_once_and_as_it_was_written() -> None:
     assert run.broken() == ["I9", "I2", "I12"]
 
 
+def test_a_strict_listing_shows_a_folder_exactly_while_it_has_a_file() -> None:
+    """Invariants I9, I12 and I2. The key has the delimiter."""
+
+    def broken_by(*folders: str, begun: float) -> list[str]:
+        known = len(run.broken())
+        run.live.listed(Listing("strict", "n2", begun, begun + 1, (), None, None, "k", folders))
+        return run.broken()[known:]
+
+    run = Run()
+    run.did("w1", 0, 1)
+    assert broken_by("k", begun=2) == []
+    assert broken_by(begun=2) == ["I9"]
+    assert broken_by("k", "k", begun=2) == ["I12"]
+    assert broken_by("k", "ok", begun=2) == ["I2"]
+    run.did("d1", 4, 5, deletes=True, seen=frozenset({"w1"}))
+    assert broken_by("k", begun=4.5) == broken_by(begun=6) == []
+    assert broken_by("k", begun=6) == ["I9"]
+
+
 def ended(begun: float, status: int, word: str = "", patience: float = 12.0) -> Outcomes:
     return Outcomes("get", "n1", "b/k", begun, begun + 1, status, word, patience)
 

@@ -30,6 +30,8 @@ from dynamo.sim.world.plan import Operation
 
 PAGE = 7
 PAGES_MAX = 50
+DELIMITERS = ("", "", "/", "h", "k")
+"""The delimiters of listings. The letters make small folders, whose files are often all deleted."""
 
 
 async def read_key(
@@ -107,9 +109,13 @@ async def _look(client: SimulatedClient, operation: Operation) -> None:
 async def _list(client: SimulatedClient, operation: Operation) -> None:
     begun, after = client.now(), ""
     entries: list[tuple[str, str]] = []
-    limit = 1000 if operation.number % 2 else PAGE
+    folders: list[str] = []
+    delimiter = DELIMITERS[operation.number % len(DELIMITERS)]
+    limit = 1000 if operation.number % 2 else 2 if delimiter else PAGE
     for _ in range(PAGES_MAX):
         options = {**operation.options, "limit": str(limit)}
+        if delimiter:
+            options["delimiter"] = delimiter
         if after:
             options["start_after"] = after
         answer = await client.request(operation, requests.get_page(operation.bucket, options))
@@ -117,6 +123,7 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
             return
         page = msgspec.json.decode(answer.body)
         entries += [(entry["key"], entry["etag"]) for entry in page["objects"]]
+        folders += page["prefixes"]
         after = page["next"]
         if not after:
             break
@@ -124,7 +131,16 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
         return
     quorum = operation.count("r"), operation.options.get("quorum")
     client.history.watcher.listed(
-        Listing(operation.bucket, operation.entry, begun, client.now(), tuple(entries), *quorum)
+        Listing(
+            operation.bucket,
+            operation.entry,
+            begun,
+            client.now(),
+            tuple(entries),
+            *quorum,
+            delimiter,
+            tuple(folders),
+        )
     )
 
 

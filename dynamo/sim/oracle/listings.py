@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import cycle, product
 
 import msgspec
 
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.clients.operations import DELIMITERS
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.quiescent import FinalChecks
-from dynamo.sim.world.history import FileId, path
+from dynamo.sim.world.history import FileId, folder_of, path
 
 WHOLE, PAGE, PAGES_MAX = 1000, 3, 50
 """Page size of a listing in one page, page size of one in several pages, and the highest number of
@@ -47,21 +49,43 @@ class ListingChecks(FinalChecks):
                     self._broken(f"{path((bucket, key))} {told} at {node}")
                 else:
                     self.held("I12")
+        self._folders(shown)
         self._totals()
         self._bucket_totals(Counter(bucket for (bucket, _), ids in shown.items() if ids))
+
+    def _folders(self, shown: dict[FileId, frozenset[str]]) -> None:
+        """Check that listings with a delimiter have exactly the folders of the readable keys."""
+        nodes = cycle(self.world.running())
+        for bucket, delimiter in product(BUCKETS, filter(None, DELIMITERS)):
+            node = next(nodes)
+            listed = self.world.schedule.wait(self.list_bucket(node, bucket, delimiter=delimiter))
+            keys = [key for (of, key), ids in shown.items() if of == bucket and ids]
+            there = {folder_of(key, delimiter) or key for key in keys}
+            if listed is not None and (wrong := there.symmetric_difference(listed)):
+                what = f"{bucket} with the delimiter {delimiter!r}"
+                self._broken(f"the listing of {what} at {node} is wrong about {sorted(wrong)}")
 
     def _is_among(self, etag: str, ids: frozenset[str]) -> bool:
         write = self.history.by_etag.get(etag)
         return write is not None and write.id in ids
 
     async def list_bucket(
-        self, node: str, bucket: str, limit: int = WHOLE, *, must: bool = True, r: int | None = None
+        self,
+        node: str,
+        bucket: str,
+        limit: int = WHOLE,
+        *,
+        must: bool = True,
+        r: int | None = None,
+        delimiter: str = "",
     ) -> dict[str, str] | None:
         """Return the ETags of all files of a bucket by key, or None if a page fails.
 
-        `must` says that a failure is a violation.
+        `must` says that a failure is a violation. Folders have an empty ETag.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
+        if delimiter:
+            options["delimiter"] = delimiter
         listed: dict[str, str] = {}
         for _ in range(PAGES_MAX):
             answer = await self.clients.ask_anew(node, requests.get_page(bucket, options))
@@ -72,6 +96,7 @@ class ListingChecks(FinalChecks):
                 return None
             page = msgspec.json.decode(answer.body)
             listed.update((entry["key"], entry["etag"]) for entry in page["objects"])
+            listed.update(dict.fromkeys(page["prefixes"], ""))
             if not page["next"]:
                 break
             options["start_after"] = page["next"]

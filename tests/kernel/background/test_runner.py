@@ -232,6 +232,25 @@ def test_tasks_do_not_pause_if_clients_do_not_wait() -> None:
     assert busy.worked["scrub"] == pytest.approx(50, abs=0.2)
 
 
+@pytest.mark.parametrize(("share", "part"), [(1.0, 1.0), (0.75, 0.75), (0.05, FULL)])
+def test_a_long_step_pauses_between_its_pieces(share: float, part: float) -> None:
+    """Others wait for the step to end, so it gets the guaranteed share."""
+    busy, worked = works(share), [0.0]
+
+    async def step() -> bool:
+        while True:
+            await task.give_way()
+            await deferLater(busy._clock, 0.1)
+            worked[0] += 0.1
+
+    task = ScriptedTask("copy", step, idle_s=10.0)
+    busy._runner.add(task)
+    busy.run(GROWTH_S)
+    worked[0] = 0.0
+    busy.run(50)
+    assert worked[0] / 50 == pytest.approx(part, abs=0.01)
+
+
 def test_the_pause_after_a_long_step_is_limited() -> None:
     """The node may have much less to do by then."""
     bench = Bench(admission=Granted(0.05))

@@ -122,16 +122,25 @@ class SlowReplica:
 
 
 READ = peer_messages.Read(b"incarnat", b"k", True)
+REPAIR = peer_messages.Read(b"incarnat", b"k", True, is_background=True)
 SCAN = peer_messages.Scan(b"incarnat", b"", b"", 10)
 
 
 @pytest.mark.parametrize(
-    ("ops", "counts"), [([READ], True), ([READ] * 3, True), ([SCAN], False), ([READ, SCAN], False)]
+    ("ops", "counts"),
+    [
+        ([READ], True),
+        ([READ] * 3, True),
+        ([SCAN], False),
+        ([READ, SCAN], False),
+        ([REPAIR], False),
+        ([REPAIR, READ], True),
+    ],
 )
-def test_a_batch_from_a_peer_is_measured_if_clients_wait_for_all_of_it(
+def test_a_batch_from_a_peer_is_measured_if_a_client_waits_for_it(
     ops: list[Any], counts: bool
 ) -> None:
-    """A batch that also has background operations in it is not."""
+    """A batch that also has slower kinds of operations in it is not."""
     local: Any = SlowReplica()
     told: list[tuple[float, float]] = []
     clock = Clock()

@@ -1,4 +1,4 @@
-"""A node that lost its disk gets its records back from the other owners, at a limited rate."""
+"""A node that lost its disk gets its records back from the other owners."""
 
 from __future__ import annotations
 
