@@ -141,19 +141,19 @@ def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str
 
 def group_elements(groups: Iterable[str], encode: Encoder) -> list[str]:
     """Return an element for each common prefix of a listing."""
-    return [element("CommonPrefixes", None, element("Prefix", encode(each))) for each in groups]
+    names = (text(encode(each)) for each in groups)
+    return [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in names]
 
 
 def checksum_kinds(meta: Mapping[str, str]) -> str:
     """Return the elements that name the algorithms of an object's checksums."""
-    if not meta:
-        return ""
-    checksums = {k: v for k, v in meta.items() if k.startswith(CHECKSUM_MARK)}
-    return "".join(
-        f"<ChecksumAlgorithm>{mark.removeprefix(CHECKSUM_MARK).upper()}</ChecksumAlgorithm>"
-        f"<ChecksumType>{checksum_type(value)}</ChecksumType>"
-        for mark, value in checksums.items()
-    )
+    kinds = ""
+    for mark in meta:
+        if mark.startswith(CHECKSUM_MARK):
+            algorithm = mark.removeprefix(CHECKSUM_MARK).upper()
+            kinds += f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm>"
+            kinds += f"<ChecksumType>{checksum_type(meta[mark])}</ChecksumType>"
+    return kinds
 
 
 def _entry(listed: ListEntry, name: str, owner: str) -> str:

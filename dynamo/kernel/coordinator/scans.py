@@ -232,6 +232,10 @@ class NodeScan:
         """Return True if the node's next key is not known yet."""
         return not self.entries and bool(self._unfetched)
 
+    @property
+    def is_local(self) -> bool:
+        return self.node == self._view.name
+
     def has_next(self, key: bytes) -> bool:
         """Return True if this is the node's next key."""
         return bool(self.entries) and self.entries[0][0] == key
@@ -246,6 +250,9 @@ class NodeScan:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
         op, behind = self._unfetched.popleft()
+        if op.page and self.is_local:
+            # The requests to the peers leave at the end of this turn. Then all read side by side.
+            await deferLater(self._clock, 0)  # type: ignore[arg-type]
         asked = self._view.replica(self.node).call(op)
         try:
             reply = await asked.addTimeout(self._timeout, self._clock)
@@ -327,9 +334,11 @@ class MergedScan:
         if self._merged > MERGED_AT_ONCE:
             self._merged = 0
             await deferLater(self.clock, 0)  # type: ignore[arg-type]
-        while unknown := [s for s in self.scans if not s.entries and s.needs_fetch]:
-            await _fetch_all(unknown)
-        heads = [s.entries[0][0] for s in self.scans if s.entries]
+        while True:
+            heads = [s.entries[0][0] for s in self.scans if s.entries]
+            if len(heads) == len(self.scans) or not any(s.needs_fetch for s in self.scans):
+                break
+            await _fetch_all([scan for scan in self.scans if scan.needs_fetch])
         if not heads:
             return None
         key = min(heads)
@@ -391,7 +400,8 @@ async def _fetch_all(scans: Sequence[NodeScan]) -> None:
             await scan.fetch()
         return
     try:
-        fetches = [Deferred.fromCoroutine(scan.fetch()) for scan in scans]
+        peers_first = sorted(scans, key=lambda scan: scan.is_local)
+        fetches = [Deferred.fromCoroutine(scan.fetch()) for scan in peers_first]
         await gatherResults(fetches, consumeErrors=True)
     except FirstError as error:
         error.subFailure.raiseException()

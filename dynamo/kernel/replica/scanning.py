@@ -12,7 +12,12 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.folders import AFTER_ALL, group_of
-from dynamo.kernel.model.formats.versions import VERSION_MARK, is_delete_marker, stamp_of
+from dynamo.kernel.model.formats.versions import (
+    VERSION_MARK,
+    has_versions,
+    is_delete_marker,
+    stamp_of,
+)
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -66,7 +71,9 @@ class ScanResponder:
         entries: list[tuple[bytes, Record]] = []
         gaps: list[tuple[int, int]] = []
         corrupt: set[bytes] = set()
-        page, now = _PageGuess(op), self.records.preloader.seconds
+        bucket, now = self.records.buckets.by_id.get(op.bucket_id), self.records.preloader.seconds
+        is_versioned = bucket is not None and has_versions(bucket.properties)
+        page = _VersionedPageGuess(op) if is_versioned else _PageGuess(op)
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
         size, until = 0, now() + seconds
         is_full, is_done = False, True
@@ -93,16 +100,40 @@ class ScanResponder:
 
 @attrs.define(eq=False)
 class _PageGuess:
-    """The page that a listing would have if this node's records were the only ones.
-
-    A version with an id may be newer than the one in the file's own record. So a file counts only
-    when the next record has come, which the coordinator needs for the same reason.
-    """
+    """The page that a listing would have if this node's records were the only ones."""
 
     _op: Scan
     is_full: bool = False
     _files: int = 0
     _folders: int = 0
+
+    def add(self, key: bytes, record: Record) -> bytes:
+        """Take the next record. Return the prefix of the keys to leave out behind it, or b""."""
+        file, is_companion, _ = key.partition(b"\0")
+        if is_companion:  # The parts of an upload may be thousands.
+            return file + is_companion
+        return self._count(key) if record.siblings() else b""
+
+    def _count(self, file: bytes) -> bytes:
+        """Put a file on the page. Return the folder that stands for it there, or b""."""
+        op = self._op
+        folder = op.delimiter and group_of(file, op.prefix, op.delimiter)
+        if folder:
+            self._folders += 1
+        else:
+            self._files += 1
+        self.is_full = self._files >= op.limit or self._files + self._folders >= op.page
+        return folder
+
+
+@attrs.define(eq=False)
+class _VersionedPageGuess(_PageGuess):
+    """The same for a bucket with versioning.
+
+    A version with an id may be newer than the one in the file's own record. So a file counts only
+    when the next record has come, which the coordinator needs for the same reason.
+    """
+
     _file: bytes = b""
     """The file to which the last record belongs."""
 
@@ -113,36 +144,30 @@ class _PageGuess:
     """The prefix of the keys that can add nothing to the page."""
 
     def add(self, key: bytes, record: Record) -> bytes:
-        """Take the next record. Return the prefix of the keys to leave out behind it, or b""."""
         file, is_companion, name = key.partition(b"\0")
         if file != self._file:
-            self._count(None)
+            self._show(None)
             self._file = file
         if self._unneeded and key.startswith(self._unneeded):
             return self._unneeded
-        if is_companion and name[:1] > VERSION_MARK:  # The parts of an upload may be thousands.
+        if name[:1] > VERSION_MARK:  # No version of this file follows.
             self._unneeded = file + b"\0"
-            self._count(None)
+            self._show(None)
         elif live := record.siblings():
             if not is_companion:
                 self._own = live[0]
             elif name.startswith(VERSION_MARK):
                 is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
-                self._count(None if is_older else live[0])
+                self._show(None if is_older else live[0])
         return b""
 
-    def _count(self, newest: Version | None) -> None:
-        """Count the present file with this version, or else with its own."""
-        op, version, self._own = self._op, newest or self._own, None
+    def _show(self, newest: Version | None) -> None:
+        """Take this version as the next one of the present file, or else the file's own."""
+        version, self._own = newest or self._own, None
         if version is None:
             return
-        if not op.all_versions:
+        if not self._op.all_versions:
             self._unneeded = self._file + b"\0"
             if is_delete_marker(version):
                 return
-        if op.delimiter and (folder := group_of(self._file, op.prefix, op.delimiter)):
-            self._unneeded = folder
-            self._folders += 1
-        else:
-            self._files += 1
-        self.is_full = self._files >= op.limit or self._files + self._folders >= op.page
+        self._unneeded = self._count(self._file) or self._unneeded

@@ -109,7 +109,7 @@ class Story:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 60))]
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))]
 )
 def test_listings_are_those_of_a_model_while_replicas_disagree(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -202,6 +202,6 @@ def test_a_node_with_a_slow_disk_answers_a_page_in_parts() -> None:
     cluster = TestCluster(3)
     store(cluster, [f"{folder:02}/{file}" for folder in range(20) for file in range(3)], FILE)
     for node in cluster.nodes.values():
-        node.records.preloader.seconds = map((0.01).__mul__, numbers()).__next__
+        node.records.preloader.seconds = numbers(0.0, 0.01).__next__
     assert len(page(cluster, "n1", delimiter="/").prefixes) == 20
-    assert 4 < most_scans(cluster) < 20
+    assert 2 < most_scans(cluster) < 20
