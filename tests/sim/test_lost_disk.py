@@ -155,10 +155,11 @@ def test_a_node_with_a_wiped_disk_never_reports_a_file_as_missing(world: World) 
     check_reads(world, expected, of=5)  # The recovery has not begun yet.
     assert world.schedule.run_while(lambda: not refilling(world), world.schedule.now + 5)
     lefts: list[Any] = []
+    state = world.node(VICTIM).background.disk_recovery.puller.state
     while refilling(world) and len(lefts) < 4:
-        lefts.append(world.node(VICTIM).background.disk_recovery.puller.state.version)
+        lefts.append(state.version)
         check_reads(world, expected, part=1 + len(lefts), of=10)
-        world.run_for(2)
+        world.schedule.run_while(lambda: state.version == lefts[-1], world.schedule.now + 10)
     assert len(set(lefts)) > 2, "it was read in the middle of it"
     until_whole(world)
     check_reads(world, expected)

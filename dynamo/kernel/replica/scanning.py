@@ -77,7 +77,8 @@ class ScanResponder:
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
         size, until = 0, now() + seconds
         is_full, is_done = False, True
-        found = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt)
+        view = self.records.engine.view_in_place()
+        found = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt, view)
         while (entry := next(found, None)) is not None:
             key, record = entry
             if op.file and key.partition(b"\0")[0] != op.prefix:
@@ -92,7 +93,7 @@ class ScanResponder:
                 if unneeded := page.add(key, record):
                     gaps.append((len(entries) - 1, len(unneeded)))
                     after = unneeded + AFTER_ALL
-                    found = self.records.scan(op.bucket_id, after, op.prefix, corrupt)
+                    found = self.records.scan(op.bucket_id, after, op.prefix, corrupt, view)
                 is_full = page.is_full or now() > until
         marked = tuple([key for key, _ in entries if key in corrupt]) if corrupt else ()
         return ScanReply(tuple(entries), is_done, awaits, marked, tuple(gaps))

@@ -293,16 +293,21 @@ class RecordReader:
         return owned, held, self.hints.targets_of(view, bucket_id, key)
 
     def scan(
-        self, bucket_id: bytes, after: bytes, prefix: bytes, corrupt: set[bytes] | None = None
+        self,
+        bucket_id: bytes,
+        after: bytes,
+        prefix: bytes,
+        corrupt: set[bytes] | None = None,
+        view: View | None = None,
     ) -> Iterator[tuple[bytes, Record]]:
         """Yield the keys after `after` that begin with `prefix`, with their records, in byte order.
 
         The records are brief. Owned ones and those held as fallback are merged. The iterator is
         valid until control returns to the reactor. A corrupt record is reported for repair, and
         raises `Corrupt`. With a set `corrupt`, its key is only added to that, and comes with an
-        empty record. Any thread may then call this.
+        empty record. Any thread may then call this. Short scans are quicker if they share a `view`.
         """
-        view = self.engine.view_in_place()
+        view = view or self.engine.view_in_place()
         start = max(after + b"\x00" if after else b"", prefix)
         walks = [row_keys.walk(view, table, bucket_id, start) for table in self._tables()]
         for key, found in row_keys.in_step(walks):
