@@ -150,15 +150,15 @@ export function openness(bucket, changed) {
 
 export function website(bucket, changed) {
   const {index = "index.html", error = ""} = bucket.website ?? {};
-  const page = (label, name, value, more) => html`<label>${label}
+  const page = (state, label, name, value, more) => html`<label ?hidden=${state === "off"}>${label}
     <input name=${name} value=${value} autocomplete="off" spellcheck="false" placeholder=${more} ?required=${name === "index"}></label>`;
   ask(changed, {
     title: "Web site",
     first: {state: "on"},
     form: ({state}) => html`${choice("state", "on", "on", "Serve the files as a site", "Its pages run their scripts, on a host name of their own.")}
       ${bucket.website ? choice("state", "off", "on", "Switch off", "Its redirects are forgotten too.") : nothing}
-      <div ?hidden=${state === "off"}>${page("The page of each folder", "index", index, "index.html")}
-        ${page("The page for what is missing", "error", error, "none")}</div>`,
+      ${page(state, "The page of each folder", "index", index, "index.html")}
+      ${page(state, "The page for what is missing", "error", error, "none")}`,
     effect: () => "They stay as they are. Visitors get only those that are public.",
     save: fields => putSettings(bucket, {website: fields.state === "on" ? {index: fields.index, error: fields.error} : null}),
   });
