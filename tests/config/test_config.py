@@ -49,7 +49,7 @@ BAD = [
     ),
     (
         LISTEN + "log: {1: 2}\n",
-        "log.1: is not a key; known here: format, level, audit, audit_scope",
+        "log.1: is not a key; known here: format, level, audit, audit_bytes, audit_scope",
     ),
     (
         LISTEN + "advertise: {names: [store.example:80]}\n",
