@@ -40,8 +40,9 @@ def make_real_node(
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
     from dynamo.node import makeNode, open_data_directory
-    from dynamo.runtime.process_limits import limit_open_files
+    from dynamo.runtime.process_limits import limit_open_files, reuse_free_memory
 
+    reuse_free_memory()
     use_monotonic_time(reactor, NODE_CLOCK)
     damaged = partial(reactor.callFromThread, on_damage)
     return makeNode(

@@ -17,10 +17,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.worker_threads import Run
-
-LARGE_BYTES = 128 * 1024
-"""The digests of a piece with at least this many bytes are worth another thread."""
+from dynamo.runtime.worker_threads import LARGE_BYTES, Run
 
 UNSIGNED = b"UNSIGNED-PAYLOAD"
 """Stands in X-Amz-Content-SHA256 in place of a digest."""

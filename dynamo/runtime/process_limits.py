@@ -16,6 +16,14 @@ OPEN_FILES = 65_536
 SELECT_FILES = 1024
 """Open files that `select` can watch. It is Twisted's default on macOS."""
 
+HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
+"""Blocks of memory up to this size come from the heap. Larger ones are mapped one by one."""
+
+KEPT_BYTES = 16 * 1024 * 1024
+"""Free bytes that may stay at the end of a heap."""
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+
 log = make_logger()
 
 
@@ -47,6 +55,17 @@ def limit_open_files(reactor: Any) -> int:
         half=most // 2,
     )
     return most
+
+
+def reuse_free_memory() -> None:
+    """Let the memory of one chunk serve the next one.
+
+    By default glibc gives it back to the system, which then has to map and clear it page by page.
+    """
+    tune = getattr(ctypes.CDLL(None), "mallopt", None)
+    if tune is not None:
+        tune(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
+        tune(_M_TRIM_THRESHOLD, KEPT_BYTES)
 
 
 def return_free_memory() -> None:

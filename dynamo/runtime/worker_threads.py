@@ -25,6 +25,9 @@ from dynamo.runtime.stalls import timed
 
 T = TypeVar("T")
 
+LARGE_BYTES = 128 * 1024
+"""The digests of a piece with at least this many bytes are worth another thread."""
+
 
 class Run(Protocol):
     """Runs a blocking call somewhere, and returns a Deferred with its result."""

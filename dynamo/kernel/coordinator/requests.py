@@ -61,8 +61,8 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     is_plain: bool = False
     """True if the body is stored as it is, even if the bucket encrypts files by default."""
     describe: Callable[[], dict[str, str]] | None = None
-    """Called when the whole body was read. Returns further metadata, and under `etag` another ETag
-    than the usual one."""
+    """Called when the whole body was read. Returns further metadata, and under `etag` the ETag. The
+    usual one is then not computed."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):

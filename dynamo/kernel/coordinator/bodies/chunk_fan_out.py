@@ -74,7 +74,7 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._renewal = clock.callLater(RENEW_S, self._renew)
 
     def send(self, digest: bytes, data: bytes, room: MemoryLease) -> None:
-        """Send a chunk to every target that keeps up. Free its memory when all have answered."""
+        """Send a verified chunk to all targets that keep up. Free its memory after the answers."""
         for name in [name for name in self._keeping_up if self._behind[name] >= LAG_MAX]:
             self._drop(name, "too slow")
         self._send_to_all((digest,), room, lambda to: to.write_chunk(digest, data, self.upload))

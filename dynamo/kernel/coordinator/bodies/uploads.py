@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
@@ -21,6 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
+from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkLease, ChunkSource
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView, Replica
@@ -31,6 +33,7 @@ from dynamo.kernel.quorum.counting import JointQuorum
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire import peer_messages
 from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.worker_threads import LARGE_BYTES, Run, run_here
 
 INLINE_MAX = 64 * 1024
 """Bytes of the largest body that is stored inside its record."""
@@ -141,6 +144,8 @@ class BodyTransfer:
     timeout: float
     """Seconds to wait for targets that store chunks."""
     budget: MemoryBudget
+    in_thread: Run = run_here
+    """Runs the encryption and the hashing of a large chunk."""
     _silence: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -163,7 +168,7 @@ class BodyTransfer:
         first = await upload.body.read(INLINE_MAX + 1)
         if len(first) > INLINE_MAX or (first and upload.in_chunks):
             return await self._take_chunks(upload, first, targets(), write)
-        etag = blake3(first).hexdigest()
+        etag = blake3(first).hexdigest() if upload.describe is None else ""
         body = first if upload.encrypt is None else upload.encrypt(first)
         return ReceivedBody(_draft(upload, write, len(first), etag, body=body))
 
@@ -171,8 +176,7 @@ class BodyTransfer:
         self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
         """Store a large body, whose beginning is `first`, as chunks."""
-        spread = self._fan_out(targets, write)
-        whole = blake3()
+        spread, maker = self._fan_out(targets, write), ChunkMaker(upload)
         chunks: list[bytes] = []
         size = 0
         try:
@@ -181,13 +185,15 @@ class BodyTransfer:
                 size += len(piece)
                 if size > self.max_bytes:
                     raise TooLarge("body", self.max_bytes)
-                if chunks or len(piece) == CHUNK_BYTES or upload.encrypt is not None:
-                    whole.update(piece)
-                if upload.encrypt is not None:
-                    piece = upload.encrypt(piece)
-                digest = blake3(piece).digest()
+                room = self.budget.hold(len(piece))
+                try:
+                    run = self.in_thread if len(piece) >= LARGE_BYTES else run_here
+                    digest, piece = await run(partial(maker.make, piece))
+                except BaseException:
+                    room.free()
+                    raise
                 chunks.append(digest)
-                spread.send(digest, piece, self.budget.hold(len(piece)))
+                spread.send(digest, piece, room)
                 del piece  # The client may take long for the next one.
                 await spread.wait_for_room(self.timeout)
                 piece = await upload.body.read(CHUNK_BYTES)
@@ -195,8 +201,7 @@ class BodyTransfer:
         except BaseException:
             spread.discard(chunks)
             raise
-        is_hashed = size >= CHUNK_BYTES or upload.encrypt is not None
-        etag = whole.hexdigest() if is_hashed else chunks[0].hex()
+        etag = maker.etag()
         draft = _draft(upload, write, size, etag, chunk_size=CHUNK_BYTES, chunks=tuple(chunks))
         return ReceivedBody(draft, targets.names, spread.upload)
 
@@ -294,7 +299,7 @@ def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) ->
     meta = dict(source.meta)
     if source.describe is not None:
         described = source.describe()
-        etag = described.pop("etag", etag)
+        etag = described.pop("etag")
         meta.update(described)
     notes = make_documents(source.notes) if source.notes else ()
     return Version("", 0, 0, write, size, etag, source.content_type, meta, notes=notes, **stored)

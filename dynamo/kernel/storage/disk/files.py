@@ -22,8 +22,8 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.wire.node_info import DiskSpace
 
 BLOCK_BYTES = 4096
-SCRATCH_BYTES = 1 << 20
-"""The size of a thread's buffer for direct writes."""
+SCRATCH_BYTES = 2 << 20
+"""The size of a thread's buffer for direct writes. It is that of a huge page."""
 
 DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
@@ -168,14 +168,21 @@ def _fill_direct(handle: int, data: bytes) -> None:
             # A disk that gets full cuts a write short at the end of a block. The next write then
             # raises the error.
             done += os.write(handle, scratch[done:end])
-    os.ftruncate(handle, len(data))
+    if len(data) % BLOCK_BYTES:
+        os.ftruncate(handle, len(data))
 
 
 def _scratch() -> memoryview:
-    """Return this thread's buffer for direct writes, a memory map because that is aligned."""
+    """Return this thread's buffer for direct writes, a memory map because that is aligned.
+
+    If it lies in a huge page, the kernel has one page to pin for a write, and not hundreds.
+    """
     scratch: memoryview | None = getattr(_local, "scratch", None)
     if scratch is None:
-        scratch = _local.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
+        memory = mmap.mmap(-1, SCRATCH_BYTES, mmap.MAP_PRIVATE)
+        with suppress(AttributeError, OSError):  # Not every system has huge pages.
+            memory.madvise(mmap.MADV_HUGEPAGE)
+        scratch = _local.scratch = memoryview(memory)
     return scratch
 
 
