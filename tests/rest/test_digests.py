@@ -11,7 +11,8 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.http.request_body import BufferedBody
-from dynamo.rest.digests import LARGE_BYTES, CheckedBody, Claim
+from dynamo.rest.digests import CheckedBody, Claim
+from dynamo.runtime.worker_threads import LARGE_BYTES
 from tests.support.s3 import BUCKET, S3Cluster
 
 

@@ -16,6 +16,7 @@ from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, 
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.coordinator.bodies.uploads import (
+    BUSY_BYTES,
     CHUNK_BYTES,
     INLINE_MAX,
     StoredBody,
@@ -96,15 +97,15 @@ def test_chunks_are_sent_to_other_nodes_while_the_body_arrives() -> None:
 
     class Slow(Body):
         async def read(self, size: int) -> bytes:
-            seen.append(stored(cluster))
             await deferLater(cluster.clock, 0.05)
+            seen.append(stored(cluster))
             return await super().read(size)
 
     work = cluster.nodes["n1"].coordinator.put(
         "b", "k", Upload(body=Slow(BIG)), options=RequestOptions()
     )
     cluster.run(work)
-    assert seen[-1] == [5, 5, 5]
+    assert seen[-2] == [5, 5, 5]
     assert seen[4] == [3, 3, 3]
 
 
@@ -150,10 +151,8 @@ def test_an_upload_slows_down_if_fewer_than_w_replicas_keep_up() -> None:
     assert cluster.stream("n2", "k") == body
 
 
-def test_the_number_of_chunks_in_flight_grows_with_the_body() -> None:
-    """A short body would gain nothing by more chunks in flight, and other requests would wait
-    longer."""
-    cluster = TestCluster(3)
+def count_chunks_in_flight(cluster: TestCluster, chunks: int) -> list[int]:
+    """Upload a body to slow replicas. Return how many chunks they lack at each of its reads."""
     for name in ("n2", "n3"):
         cluster.link("n1", name).delay = 0.1
     under_way: list[int] = []
@@ -165,15 +164,43 @@ def test_the_number_of_chunks_in_flight_grows_with_the_body() -> None:
                 under_way.append(1 + len(under_way) - stored(cluster)[1])
             return piece
 
-    body = body_of(24 * CHUNK_BYTES)
+    body = body_of(chunks * CHUNK_BYTES)
     work = cluster.nodes["n1"].coordinator.put(
         "b", "k", Upload(body=Counting(body)), options=RequestOptions()
     )
     cluster.run(work)
     # The first chunk is read in two pieces, so the list begins with the second piece.
+    return under_way
+
+
+def test_an_idle_node_reads_on_while_the_first_chunks_are_on_their_way() -> None:
+    assert count_chunks_in_flight(TestCluster(3), WINDOW + 1) == [*range(1, WINDOW + 1)]
+
+
+def test_on_a_busy_node_the_number_of_chunks_in_flight_grows_with_the_body() -> None:
+    """A short body would gain nothing by more chunks in flight, and other requests would wait
+    longer."""
+    cluster = TestCluster(3)
+    cluster.nodes["n1"].coordinator.bodies.budget.hold(BUSY_BYTES)
+    under_way = count_chunks_in_flight(cluster, 24)
     assert max(under_way[: WARM_CHUNKS - 1]) == 0
     assert max(under_way[: 2 * WARM_CHUNKS - 1]) == 1
     assert max(under_way) == WINDOW
+
+
+def test_an_upload_that_ends_while_a_thread_names_its_chunk_frees_the_memory() -> None:
+    cluster = TestCluster(3)
+    bodies = cluster.nodes["n1"].coordinator.bodies
+    bodies.in_thread = lambda call: Deferred()
+    work = Deferred.fromCoroutine(
+        cluster.nodes["n1"].coordinator.put(
+            "b", "k", Upload(body=Body(BIG)), options=RequestOptions()
+        )
+    )
+    cluster.pass_time(1)
+    assert bodies.budget.used == CHUNK_BYTES
+    work.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    assert bodies.budget.used == 0
 
 
 def checked(body: bytes, algorithm: str, claimed: bytes) -> dict[str, Any]:

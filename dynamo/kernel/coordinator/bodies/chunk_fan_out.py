@@ -25,8 +25,8 @@ WINDOW = 3
 """Chunks that may be on their way to the targets while the next one is read from the client."""
 
 WARM_CHUNKS = 4
-"""Chunks after which one more may be on its way, until there are `WINDOW`. A short body would gain
-nothing by a full window, and requests behind it would wait longer."""
+"""Chunks after which one more may be on its way from a busy node, until there are `WINDOW`. There a
+short body would gain nothing by a full window, and requests behind it would wait longer."""
 
 LAG_MAX = 6
 """Chunks that a target may be behind before it gets no more of them."""
@@ -80,9 +80,12 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._send_to_all((digest,), room, lambda to: to.write_chunk(digest, data, self.upload))
         self._require_enough()
 
-    async def wait_for_room(self, timeout: float) -> None:
-        """Wait until enough targets have caught up, so that the next chunk may be read."""
-        await self._catch_up(min(WINDOW, self._sent // WARM_CHUNKS), timeout)
+    async def wait_for_room(self, timeout: float, *, is_busy: bool) -> None:
+        """Wait until enough targets have caught up, so that the next chunk may be read.
+
+        `is_busy` tells that this node has other bodies to work on meanwhile.
+        """
+        await self._catch_up(min(WINDOW, self._sent // WARM_CHUNKS) if is_busy else WINDOW, timeout)
 
     async def share(self, digests: Sequence[bytes], source: Fetch, timeout: float) -> None:
         """Send each target those of the chunks that it lacks, until enough of them have all.

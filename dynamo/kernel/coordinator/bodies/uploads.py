@@ -42,6 +42,9 @@ CHUNK_BYTES = 1024 * 1024
 FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
 """Bytes of the largest file, also if it is uploaded in parts."""
 
+BUSY_BYTES = 8 * CHUNK_BYTES
+"""A node counts as busy while its bodies take more memory than this, which is more than one has."""
+
 TRY_BYTES = 4
 """Length of the random end of an upload's name."""
 
@@ -195,7 +198,7 @@ class BodyTransfer:
                 chunks.append(digest)
                 spread.send(digest, piece, room)
                 del piece  # The client may take long for the next one.
-                await spread.wait_for_room(self.timeout)
+                await self._wait_for_room(spread)
                 piece = await upload.body.read(CHUNK_BYTES)
             await spread.complete(self.timeout)
         except BaseException:
@@ -204,6 +207,9 @@ class BodyTransfer:
         etag = maker.etag()
         draft = _draft(upload, write, size, etag, chunk_size=CHUNK_BYTES, chunks=tuple(chunks))
         return ReceivedBody(draft, targets.names, spread.upload)
+
+    async def _wait_for_room(self, spread: ChunkFanOut) -> None:
+        await spread.wait_for_room(self.timeout, is_busy=self.budget.used > BUSY_BYTES)
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
         """Return a new upload for `write` to the `targets`."""
@@ -239,7 +245,7 @@ class BodyTransfer:
                     room.free()
                     raise
                 spread.send(digest, data, room)
-                await spread.wait_for_room(self.timeout)
+                await self._wait_for_room(spread)
             await spread.complete(self.timeout)
         except BaseException:
             spread.discard(draft.chunks)
