@@ -106,6 +106,7 @@ class PeerApi:
         body = await self._read(request, CHUNK_BYTES_MAX, "chunk")
         if body is None:
             return self._stranger()
+        room = request.site.budget.hold(len(body))  # So a slow disk slows the senders down.
         try:
             upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
             await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
@@ -113,6 +114,8 @@ class PeerApi:
             return _refusal(507, error)
         except (MissingChunks, Corrupt) as error:
             return _refusal(400, error)
+        finally:
+            room.free()
         return json_answer({})
 
     @app.route("/peer/state", methods=["POST"])

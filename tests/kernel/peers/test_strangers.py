@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.http.site import site
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
+from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, logged_errors
 from tests.support.messages import peer_api
 
@@ -58,6 +60,29 @@ def test_a_members_request_is_read_to_the_end(client: Client, local: Local) -> N
     client.send(head(MEMBER) + CHUNK)
     assert [answer.status for answer in client.responses()] == [200]
     assert local.written == [CHUNK]
+
+
+def test_chunks_that_wait_for_the_disk_take_room_and_hold_further_ones_back() -> None:
+    writes: list[Deferred[None]] = []
+
+    class SlowDisk:
+        def write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> Deferred[None]:
+            writes.append(Deferred())
+            return writes[-1]
+
+    clock, local = Clock(), cast(Any, SlowDisk())
+    budget = MemoryBudget(clock, 8 * len(CHUNK))
+    app = peer_api(local, MEMBER, NOW).app
+    port = site(app, reactor=clock, wall_clock=lambda: NOW, body_limit=1 << 26, budget=budget)
+    clients = [Client(port) for _ in range(10)]
+    for client in clients:
+        client.send(head(MEMBER))
+        client.send(CHUNK)
+    assert len(writes) < 6
+    assert len(writes) * len(CHUNK) <= budget.used <= budget.limit
+    for write in writes:  # The list grows, because each write makes room for another.
+        write.callback(None)
+    assert (len(writes), budget.used) == (10, 0)
 
 
 @pytest.mark.parametrize(
