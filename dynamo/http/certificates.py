@@ -255,5 +255,5 @@ def _make_context(certificates: bytes, key: bytes) -> Loaded:
 
 
 def _choose_protocol(connection: SSL.Connection, offered: list[bytes]) -> bytes:
-    """Return HTTP/1.1 if the client offers it (RFC 7301). Otherwise let the handshake fail."""
-    return b"http/1.1" if b"http/1.1" in offered else b""
+    """Return a version of HTTP that the client offers (RFC 7301), or let the handshake fail."""
+    return next((name for name in (b"http/1.1", b"http/1.0") if name in offered), b"")

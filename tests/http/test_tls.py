@@ -101,10 +101,15 @@ class Pair:
             self.tcp.connectionLost(Failure(why))
 
 
-@pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def new(request: pytest.FixtureRequest) -> Iterator[Pair]:
+def trusting_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+@pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def new(request: pytest.FixtureRequest) -> Iterator[Pair]:
+    context = trusting_context()
     context.maximum_version = request.param
     context.set_alpn_protocols(["h2", "http/1.1"])
     near, far = socket.socketpair()
@@ -124,6 +129,16 @@ def test_a_small_answer_needs_no_turn_of_the_reactor(pair: Pair) -> None:
     pair.read()
     assert (pair.got, pair.reactor.getWriters()) == (b"hello", [])
     assert pair.reactor.getDelayedCalls() == []
+
+
+def test_a_client_may_ask_for_http_1_0() -> None:
+    context = trusting_context()
+    context.set_alpn_protocols(["http/1.0"])
+    near, far = socket.socketpair()
+    with near, far:
+        pair = Pair(near, far, context)
+        pair.shake_hands()
+        assert pair.client.selected_alpn_protocol() == "http/1.0"
 
 
 def test_all_records_of_one_read_reach_the_protocol_in_one_call(pair: Pair) -> None:
