@@ -45,8 +45,9 @@ from dynamo.runtime.stalls import timed
 
 SCHEME = b"http://"
 CONNECT_S = 2.0
-IDLE_MAX = 16
-"""Idle connections that are kept open to one peer."""
+IDLE_MAX = 64
+"""Idle connections that are kept open to one peer. Each chunk on its way needs one, and a handshake
+in TLS costs about as much as a chunk."""
 
 IDLE_S = 30.0
 """An idle connection is closed after this time, or at most twice this time. The peer would close it
