@@ -129,10 +129,12 @@ def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
     return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
 
 
-def check_digests(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
+def check_digests(
+    body: ByteSource, fields: Mapping[bytes, bytes], in_thread: Run | None = None
+) -> ByteSource:
     """Return a body that fails at its end unless it has the digests that these headers name.
 
-    Raise `BadRequest` if two headers contradict.
+    `in_thread` is that of `CheckedBody`. Raise `BadRequest` if two headers contradict.
     """
     if _DIGEST_HEADERS.isdisjoint(fields):
         return body
@@ -144,7 +146,8 @@ def check_digests(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource
     for name in _DIGEST_LISTS:
         if name in fields:
             _read_digest_list(sent, name, fields[name].decode("latin-1"))
-    return CheckedBody(body, [Claim(name, sent[name], _mismatch) for name in sorted(sent)])
+    claims = [Claim(name, sent[name], _mismatch) for name in sorted(sent)]
+    return CheckedBody(body, claims, in_thread=in_thread)
 
 
 def _not_signed(claim: Claim, found: bytes) -> BadRequest:
