@@ -107,10 +107,14 @@ class Replica(Protocol):
         Fails with `MissingChunks`, `Corrupt` or `PeerUnreachable`.
         """
 
-    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+    def write_chunk(
+        self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
+    ) -> Deferred[None]:
         """Store a chunk. The Deferred fires when the chunk is on the node's disk.
 
         The node keeps the chunk until the upload ends (`dynamo.kernel.storage.records.chunk_uses`).
+        If `is_verified`, the caller has computed the digest from these very bytes, and its own node
+        does not do that again. A peer always does.
         """
 
 

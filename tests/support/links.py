@@ -108,7 +108,9 @@ class FarPeer:
 
         return self._chunk(("read", digest), do, MissingChunks((digest,)))
 
-    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+    def write_chunk(
+        self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
+    ) -> Deferred[None]:
         def do(there: TestNode) -> Deferred[None]:
             return there.local.write_chunk(digest, bytes(data), upload)
 

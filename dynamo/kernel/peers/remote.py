@@ -78,7 +78,9 @@ class RemoteReplica:
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return Deferred.fromCoroutine(self._read_chunk(digest, start, stop))
 
-    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+    def write_chunk(
+        self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
+    ) -> Deferred[None]:
         return Deferred.fromCoroutine(self._write_chunk(digest, data, upload))
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:

@@ -142,14 +142,17 @@ class LocalReplica:
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._records.chunks.read(digest, start, stop).addErrback(self._unread, digest)
 
-    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+    def write_chunk(
+        self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
+    ) -> Deferred[None]:
         self._records.free(self._records.uses.add_upload(digest, upload))
+        write = partial(self._records.chunks.write, digest, data, is_verified=is_verified)
         if self._records.chunks.has(digest):
             # The chunk may be being deleted at this very moment. Write it after that.
             written = self._records.committer.between_commits(lambda: None)
-            written.addCallback(lambda _: self._records.chunks.write(digest, data))
+            written.addCallback(lambda _: write())
         else:
-            written = self._records.chunks.write(digest, data)
+            written = write()
         return written.addErrback(self._not_written, digest, upload)
 
     def _not_written(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:

@@ -77,7 +77,9 @@ class ChunkFanOut(Poll[_Piece, None]):
         """Send a verified chunk to all targets that keep up. Free its memory after the answers."""
         for name in [name for name in self._keeping_up if self._behind[name] >= LAG_MAX]:
             self._drop(name, "too slow")
-        self._send_to_all((digest,), room, lambda to: to.write_chunk(digest, data, self.upload))
+        self._send_to_all(
+            (digest,), room, lambda to: to.write_chunk(digest, data, self.upload, is_verified=True)
+        )
         self._require_enough()
 
     async def wait_for_room(self, timeout: float, *, is_busy: bool) -> None:
