@@ -22,8 +22,8 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.wire.node_info import DiskSpace
 
 BLOCK_BYTES = 4096
-SCRATCH_BYTES = 2 << 20
-"""The size of a thread's buffer for direct writes. It is that of a huge page."""
+SCRATCH_BYTES = 1 << 20
+"""The size of a thread's buffer for direct writes."""
 
 DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
@@ -173,16 +173,10 @@ def _fill_direct(handle: int, data: bytes) -> None:
 
 
 def _scratch() -> memoryview:
-    """Return this thread's buffer for direct writes, a memory map because that is aligned.
-
-    If it lies in a huge page, the kernel has one page to pin for a write, and not hundreds.
-    """
+    """Return this thread's buffer for direct writes, a memory map because that is aligned."""
     scratch: memoryview | None = getattr(_local, "scratch", None)
     if scratch is None:
-        memory = mmap.mmap(-1, SCRATCH_BYTES, mmap.MAP_PRIVATE)
-        with suppress(AttributeError, OSError):  # Not every system has huge pages.
-            memory.madvise(mmap.MADV_HUGEPAGE)
-        scratch = _local.scratch = memoryview(memory)
+        scratch = _local.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
     return scratch
 
 
