@@ -12,7 +12,7 @@ from dynamo.client.session import Session
 from dynamo.client.verb_names import no_such_verb
 
 SECTIONS = {
-    "Look": ("status", "doctor", "watch", "where"),
+    "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Second site": ("mirror", "remote"),
     "Access": ("login", "key"),
@@ -24,12 +24,14 @@ SECTIONS = {
 SETUP = ("init", "start", "invite", "expand", "unit", "demo")
 MODULES = {
     **{name: f"dynamo.cli.setup.{name}" for name in SETUP},
+    "audit": "dynamo.features.audit.verb",
     "connect": "dynamo.features.s3.verbs.connect",
     "key": "dynamo.features.access.verbs.key",
     "link": "dynamo.features.access.verbs.link",
     "mirror": "dynamo.features.mirrors.verbs.mirror",
     "remote": "dynamo.features.mirrors.verbs.remote",
     "restore": "dynamo.features.restore.verb",
+    "trace": "dynamo.features.trace.verb",
     "versions": "dynamo.features.versioning.verb",
 }
 """The modules of the verbs that are not in `dynamo.cli.verbs`."""

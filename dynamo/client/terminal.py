@@ -39,14 +39,17 @@ def print_text(text: str, *, start: str = "", colour: str | None = None) -> None
     click.echo(click.style(start, fg=colour) + text)
 
 
-def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: str = "") -> None:
+def print_table(
+    head: Sequence[str], rows: Sequence[Sequence[str]], right: str = "", wrapped: str = ""
+) -> None:
     """Print rows of cells under their headings. The columns named in `right` are right-aligned.
 
-    On a terminal, the table fits its width. Elsewhere no cell is shortened.
+    On a terminal, the table fits its width. Elsewhere no cell is shortened. If `wrapped` names
+    columns, their cells go on in the next line instead.
     """
     cells = [[printable(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
-        _draw_table(head, cells, right.split())
+        _draw_table(head, cells, right.split(), wrapped.split())
         return
     widths = [max(map(len, column)) for column in zip(head, *cells, strict=True)]
     for row in (head, *cells):
@@ -57,7 +60,9 @@ def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: str =
         click.echo("  ".join(aligned).rstrip())
 
 
-def _draw_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[str]) -> None:
+def _draw_table(
+    head: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[str], wrapped: Sequence[str]
+) -> None:
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -68,8 +73,8 @@ def _draw_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Seque
             title,
             justify="right" if title in right else "left",
             # Names come first. They are shortened before anything else.
-            no_wrap=number >= NAMES,
-            overflow="ellipsis",
+            no_wrap=title not in wrapped if wrapped else number >= NAMES,
+            overflow="fold" if title in wrapped else "ellipsis",
             min_width=min(8, max(len(row[number]) for row in (head, *rows))),
         )
     for row in rows:

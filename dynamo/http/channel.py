@@ -67,7 +67,7 @@ HEAD, BODY, WAIT, DRAIN, CLOSED = range(5)
 
 
 Audit = Callable[[Request], None]
-"""A callback for each request that was answered."""
+"""A callback for each request that was answered, or whose client has left it to its handler."""
 
 
 def report_request(request: Request, audit: Audit | None) -> None:
@@ -75,7 +75,7 @@ def report_request(request: Request, audit: Audit | None) -> None:
     site = request.site
     if site.observe is not None:
         method, seconds = request.method.decode(), site.reactor.seconds() - request.started
-        site.observe(request.route or "none", method, request.code, seconds)
+        site.observe(request.route or "none", method, request.code, seconds, request.operation)
     if audit is not None:
         audit(request)
 

@@ -22,8 +22,9 @@ SERVER = b"dynamo"
 NO_BODY = frozenset((204, 304))
 """Statuses whose responses have no body (RFC 9110 §6.4.1)."""
 
-Observer = Callable[[str, str, int, float], None]
-"""A callback for each response. It gets the route, the method, the status and the seconds."""
+Observer = Callable[[str, str, int, float, str], None]
+"""A callback for each response. It gets the route, the method, the status, the seconds and the
+operation."""
 
 Waited = Callable[[float, float], None]
 """A callback for when the response to a foreground request begins. It gets the present time in the
@@ -79,6 +80,9 @@ class Port:
     describe_error: ErrorFormat = answer_error
     observe: Observer | None = None
     foreground: Waited | None = None
+
+    running: set[Any] = attrs.field(factory=set)
+    """The requests whose handlers wait. Several ports may share the set."""
 
     for_peers: bool = False
     """True if only other nodes use the port. They are few, and one HTTP request of theirs carries

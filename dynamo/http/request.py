@@ -14,22 +14,24 @@ take a part for the whole. If the client disconnects, the handler is cancelled.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, Literal
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
 
 from dynamo.http.description import UNDESCRIBED, RouteDescription
-from dynamo.http.errors import Answer
+from dynamo.http.errors import Answer, status_of
 from dynamo.http.port import NO_BODY, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
+from dynamo.runtime.timeline import CLIENT, Timeline, waiting_for
 
 NOTHING = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
@@ -47,6 +49,28 @@ class AuditNote(msgspec.Struct, frozen=True):
 
     is_change: bool = False
     """True if this changes access, buckets or the ring, and not only files."""
+
+
+class Deletion(msgspec.Struct):
+    """The delete of one file, for the audit log. The handler does it inside `with`."""
+
+    file: str
+    """`BUCKET/KEY`."""
+
+    version_id: str
+    """The version that is deleted for good, or ""."""
+
+    status: int = 0
+    """The HTTP status of this delete alone, 0 while its outcome is not known."""
+
+    def __enter__(self) -> None:
+        """Begin the delete."""
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if error is None:
+            self.status = 200
+        elif not isinstance(error, CancelledError):
+            self.status = status_of(error) or 500
 
 
 class Identity:
@@ -108,6 +132,15 @@ class Request(WebRequest):
     audit_note: AuditNote | None = None
     """Remarks for the audit log, if the path does not tell enough."""
 
+    deletions: Sequence[Deletion] = ()
+    """The results of `deleting`."""
+
+    operation: str = ""
+    """The name of the operation, if the route has several, as that of S3 has."""
+
+    timeline: Timeline | None = None
+    """Where a client's request has spent its time since `begun`. A peer's has none."""
+
     more_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Headers that the response has besides those of the handler."""
 
@@ -164,6 +197,12 @@ class Request(WebRequest):
             self.access.confirm()
         return self.is_disconnected or self.channel.has_client_left(age)
 
+    def deleting(self, bucket: str, key: str, version_id: str = "") -> Deletion:
+        """Return the context in which to delete a file, so that the audit log names it."""
+        deletion = Deletion(f"{bucket}/{key}", version_id)
+        self.deletions = [*self.deletions, deletion]
+        return deletion
+
     # Answering.
 
     def answer(self, answer: Answer) -> None:
@@ -209,7 +248,7 @@ class Request(WebRequest):
             channel = self.channel
             channel.send(piece[at : at + SEND_BYTES] if len(piece) > SEND_BYTES else piece)
             if channel.blocked:
-                await channel.when_writable()
+                await waiting_for(CLIENT, channel.when_writable())
 
     def make_head(self, status: int, headers: list[tuple[bytes, bytes]]) -> bytes:
         """Begin the response, and return its head. The caller sends that at once."""
@@ -276,10 +315,12 @@ class Request(WebRequest):
 
     def connectionLost(self, reason: Failure) -> None:
         """Cancel the handler, because the client has disconnected."""
-        self.is_disconnected = True
+        self.is_disconnected, is_unfinished = True, self.running is not None
         super().connectionLost(reason)
         if isinstance(self.body, StreamingBody):
             self.body.fail(incomplete())
         running, self.running = self.running, None
         if running is not None:
             running.cancel()
+        if is_unfinished and self.site.audit is not None:
+            self.site.audit(self)  # The handler may have done a part of its work.

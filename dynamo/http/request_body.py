@@ -20,6 +20,7 @@ from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.spool import SLOT_BYTES, Slot, Spool
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
+from dynamo.runtime.timeline import CLIENT, waiting_for
 
 UNREAD_MAX = 64 * 1024
 """Bytes that may arrive beyond what the handler has asked for."""
@@ -180,7 +181,7 @@ class StreamingBody:
         self._sender.expect(size - self._held)
         self._sender.invite_sender()
         self._resume()
-        await waiter
+        await waiting_for(CLIENT, waiter)
 
     def feed(self, data: bytes) -> None:
         """Add bytes from the connection. Pause the client if nobody reads them."""

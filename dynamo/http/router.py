@@ -23,6 +23,7 @@ from dynamo.http.gate import Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.routes import ApiRoutes, Rest
+from dynamo.runtime import timeline
 
 OLD_S = 2.0
 """Age in seconds from which a request is old for any route. The routes that store files are more
@@ -67,6 +68,9 @@ class Router:
             return
         app: ApiRoutes | None = None
         result: Any
+        if not site.for_peers:
+            request.timeline = timeline.Timeline(site.reactor.seconds, request.begun)
+        outer = timeline.current.set(request.timeline)
         try:
             site.guard(request.head)
             app, endpoint, arguments = self._match(request)
@@ -79,6 +83,7 @@ class Router:
                 result = Deferred.fromCoroutine(_run_after(checked, run))
         except Exception:
             result = Failure()
+        timeline.current.reset(outer)
         _answer(result, request, _handlers_of(app))
 
     def _match(self, request: Request) -> tuple[ApiRoutes, str, Mapping[str, Any]]:
@@ -126,9 +131,11 @@ def _answer(result: Any, request: Request, handlers: Handlers) -> None:
     """Send the result of a handler when it is there. Give a `Failure` to the next error handler."""
     if isinstance(result, Deferred):
         request.running = result
+        request.site.running.add(request)
         result.addBoth(_answer, request, handlers)
         return
     request.running = None
+    request.site.running.discard(request)
     try:
         if not isinstance(result, Failure):
             request.answer_result(result)

@@ -13,8 +13,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, groupby
 from math import inf
+from operator import itemgetter
 from typing import Any
 
 import attrs
@@ -36,8 +37,18 @@ KINDS = ("chunk", "record", "hint")
 """Kinds of data that can turn out corrupt."""
 BATCHES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
 """Upper bounds of the histogram's buckets for writes in one group commit."""
-FILE_ROUTES = ("/v1/buckets", "/file/", "/create/", "/read/", "/update/", "/delete/")
-"""Beginnings of the routes by which clients use buckets and files."""
+FILE_ROUTES = (
+    "/v1/buckets",
+    "/<rest:path>",
+    "/file/",
+    "/create/",
+    "/read/",
+    "/update/",
+    "/delete/",
+)
+"""Beginnings of the routes by which clients use buckets and files. The second is S3's."""
+
+_FIRST = itemgetter(0)
 
 
 @attrs.frozen
@@ -84,8 +95,8 @@ class Metrics:
             buckets=BATCHES,
             registry=self._registry,
         )
-        self._requests: dict[tuple[str, str, int], int] = {}
-        self._seconds: dict[tuple[str, str], _ResponseTimes] = {}
+        self._requests: dict[tuple[str, str, str, int], int] = {}
+        self._seconds: dict[tuple[str, str, str], _ResponseTimes] = {}
         self._outcomes: dict[tuple[str, str], int] = {}
         self._traffic = TrafficMeter(SECONDS)
         self._registry.register(_FunctionCollector(self._counted))
@@ -94,13 +105,18 @@ class Metrics:
         """Add the gauges that `readings()` returns whenever Prometheus asks."""
         self._registry.register(_FunctionCollector(lambda: map(_family, readings())))
 
-    def request_answered(self, route: str, method: str, status: int, seconds: float) -> None:
-        """Count a response. `seconds` runs from the end of the request's headers."""
-        case = (route, method, status)
+    def request_answered(
+        self, route: str, method: str, status: int, seconds: float, operation: str = ""
+    ) -> None:
+        """Count a response. `seconds` runs from the end of the request's headers.
+
+        `operation` is the name that S3 has for the request, "" on other ports.
+        """
+        case = (route, method, operation, status)
         self._requests[case] = self._requests.get(case, 0) + 1
-        spread = self._seconds.get((route, method))
+        spread = self._seconds.get((route, method, operation))
         if spread is None:
-            spread = self._seconds[route, method] = _ResponseTimes()
+            spread = self._seconds[route, method, operation] = _ResponseTimes()
         spread.counts[bisect_left(SECONDS, seconds)] += 1
         spread.sum += seconds
 
@@ -113,12 +129,12 @@ class Metrics:
 
     def _count_file_requests(self) -> RequestCounts:
         requests = failed = 0
-        for (route, _, status), count in self._requests.items():
+        for (route, _, _, status), count in self._requests.items():
             # A request that an overloaded node refuses at once has no route.
             if route.startswith(FILE_ROUTES) or (route == "none" and status >= 500):
                 requests += count
                 failed += count if status >= 500 else 0
-        spreads = [s.counts for (r, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)]
+        spreads = [s.counts for (r, _, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)]
         empty = [0] * (len(SECONDS) + 1)
         spread = tuple(map(sum, zip(empty, *spreads, strict=True)))
         return RequestCounts(requests, failed, spread)
@@ -157,22 +173,19 @@ class Metrics:
 
     def _counted(self) -> Iterable[Metric]:
         """Make metrics of the counts that are kept in plain dictionaries."""
-        answered = CounterMetricFamily(
-            "dynamo_requests", "Requests answered", labels=("route", "method", "status")
+        counts, spreads = self._requests.items(), self._seconds.items()
+        yield from _request_metrics(
+            "dynamo",
+            ("route", "method"),
+            (((route, method, str(status)), n) for (route, method, _, status), n in counts),
+            (((route, method), spread) for (route, method, _), spread in spreads),
         )
-        for (route, method, status), count in sorted(self._requests.items()):
-            answered.add_metric((route, method, str(status)), count)
-        yield answered
-        seconds = HistogramMetricFamily(
-            "dynamo_request_seconds",
-            "Seconds from the last header to the last byte of the answer",
-            labels=("route", "method"),
+        yield from _request_metrics(
+            "dynamo_s3",
+            ("operation",),
+            (((name, str(status)), n) for (_, _, name, status), n in counts if name),
+            (((name,), spread) for (_, _, name), spread in spreads if name),
         )
-        bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
-        for case, spread in sorted(self._seconds.items()):
-            upto = list(zip(bounds, accumulate(spread.counts), strict=True))
-            seconds.add_metric(case, upto, spread.sum)
-        yield seconds
         operations = CounterMetricFamily(
             "dynamo_replica_operations",
             "Operations asked of other replicas",
@@ -189,6 +202,36 @@ class _ResponseTimes:
 
     counts: list[int] = attrs.field(factory=lambda: [0] * (len(SECONDS) + 1))
     sum: float = 0.0
+
+
+Labels = tuple[str, ...]
+
+
+def _request_metrics(
+    prefix: str,
+    labels: Labels,
+    counts: Iterable[tuple[Labels, int]],
+    spreads: Iterable[tuple[Labels, _ResponseTimes]],
+) -> Iterable[Metric]:
+    """Yield the counter and the histogram of requests. Those with equal labels are added up."""
+    answered = CounterMetricFamily(
+        f"{prefix}_requests", "Requests answered", labels=(*labels, "status")
+    )
+    for case, equal in groupby(sorted(counts), _FIRST):
+        answered.add_metric(case, sum(count for _, count in equal))
+    yield answered
+    seconds = HistogramMetricFamily(
+        f"{prefix}_request_seconds",
+        "Seconds from the last header to the last byte of the answer",
+        labels=labels,
+    )
+    bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
+    for case, alike in groupby(sorted(spreads, key=_FIRST), _FIRST):
+        parts = [spread for _, spread in alike]
+        totals = map(sum, zip(*(part.counts for part in parts), strict=True))
+        upto = list(zip(bounds, accumulate(totals), strict=True))
+        seconds.add_metric(case, upto, sum(part.sum for part in parts))
+    yield seconds
 
 
 class _FunctionCollector(Collector):

@@ -25,6 +25,7 @@ from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_folder
 from dynamo.node.node import Node
+from dynamo.runtime.folder import DiskFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
 from dynamo.runtime.worker_threads import Run, run_here
@@ -65,6 +66,7 @@ def makeNode(
         open_files=open_files,
         pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
+        audit_folder=DiskFolder(preparation.config.node.data_dir / "audit"),
     )
     return Node(preparation, env)
 

@@ -10,10 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from twisted.internet.defer import Deferred
+
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
-from dynamo.features.access.service import AccessControl, build_audit
+from dynamo.features.access.service import AccessControl
 from dynamo.features.access.setup import tell_cluster
+from dynamo.features.audit.api import AuditApi
+from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.old_proposals import OldProposals
@@ -42,6 +46,8 @@ from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
 from dynamo.features.quotas.service import BucketFull, Quotas
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.trace.api import TraceApi
+from dynamo.features.trace.messages import TraceRead
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
@@ -54,6 +60,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
+from dynamo.node.observers import RequestObservers
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, MoreErrors
 
 MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
@@ -63,7 +70,7 @@ MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES
 def build_seams(config: Config, env: Environment) -> Seams:
     """Return the features' arguments for the kernel. Raise `ConfigError`."""
     return Seams(
-        audit=build_audit(config, env.wall_clock),
+        audit=RequestObservers(config, env),
         messages=PEER_MESSAGES,
         older_members=FirstRelease,
         is_listened=is_listened,
@@ -95,15 +102,18 @@ class Features:
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(forwarded.handlers())
+        self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
-        kernel.background.add(Lifecycle(kernel.coordinator, kernel.storage.records, day_s))
+        kernel.background.add(
+            Lifecycle(kernel.coordinator, kernel.storage.records, day_s, self.audit)
+        )
         self.feed = _add_feed(kernel, config)
         self.changes = self.feed.reader
         self.acceptor = _add_conditions(kernel)
         self.mirrors, self.deliveries = _add_deliveries(
             kernel, config, self.changes, self.encryption
         )
-        self.problem_sources = (self.deliveries,)
+        self.problem_sources = (self.deliveries, self.audit)
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
@@ -134,6 +144,8 @@ class Features:
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
         yield SettingsApi(coordinator).app
+        yield AuditApi(coordinator).app
+        yield TraceApi(coordinator).app
         yield from self.access.routes()
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 
@@ -143,6 +155,14 @@ class Features:
 
         kernel, config = self._kernel, self._preparation.config
         return build_s3(kernel, config, self.access, self.encryption, self.changes)
+
+
+def _add_observers(kernel: Kernel) -> RequestObservers:
+    observers, handlers = kernel.seams.audit, kernel.replica.local.handlers
+    assert isinstance(observers, RequestObservers)
+    handlers[AuditSearch] = lambda asked: Deferred.fromCoroutine(observers.audit.search(asked))
+    handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
+    return observers
 
 
 def _add_feed(kernel: Kernel, config: Config) -> FeedParts:

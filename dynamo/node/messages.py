@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from dynamo.features.audit import messages as audit
 from dynamo.features.conditions import messages as conditions
 from dynamo.features.deliveries import messages as deliveries
 from dynamo.features.feed import messages as feed
 from dynamo.features.first_release import messages as first_release
 from dynamo.features.first_release.substitutes import SUBSTITUTES
 from dynamo.features.multicore import messages as multicore
+from dynamo.features.trace import messages as trace
 from dynamo.kernel.peers.message_table import MessageTable
 
 PEER_MESSAGES = MessageTable(
+    audit.MESSAGES,
     conditions.MESSAGES,
     deliveries.MESSAGES,
     feed.MESSAGES,
     first_release.MESSAGES,
     multicore.MESSAGES,
+    trace.MESSAGES,
     substitutes=SUBSTITUTES,
 )

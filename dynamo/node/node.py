@@ -14,6 +14,7 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
+from dynamo.http.listening import within
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
@@ -25,6 +26,9 @@ from dynamo.node.ops import Ops
 from dynamo.ops.greeting import greet, warn_of_doubts
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
+
+AUDIT_S = 2.0
+"""Longest time that a stop waits until the last entries of the audit log are written."""
 
 log = make_logger()
 
@@ -111,6 +115,7 @@ class Node(Service):
         self._ops.streams.stop()
         await self.features.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
+        await within(self.features.audit.flush(), AUDIT_S, self._env.reactor)
         self.self_check.stop()
 
     async def _stop(self) -> None:

@@ -112,6 +112,9 @@ _DEMAND = re.compile(
 )
 """Matches headers that ask for something. If they have no effect here, the request is refused."""
 
+_NOT_IN_NAMES = re.compile(rb"[:\x00-\x1f]")
+"""With a colon, a client could write metadata of this store, such as the author."""
+
 
 def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
     """Refuse a write with a header that asks for something this node would not do.
@@ -212,6 +215,10 @@ def read_meta(
     own_bytes = 0
     for name, value in fields.items():
         if name.startswith(prefix):
+            if _NOT_IN_NAMES.search(name):  # Forms and links can have what headers cannot.
+                raise BadRequest(
+                    "bad_header", "A name of metadata has a colon or a control character."
+                )
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
             own_bytes += len(name) - len(prefix) + len(value)
         elif name in STORED and value:

@@ -26,6 +26,7 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import Overloaded
+from dynamo.runtime.timeline import MEMORY, waiting_for
 
 BYTES = 192 * 1024 * 1024
 """Size of the budget, unless its owner chooses another."""
@@ -185,7 +186,7 @@ class MemoryBudget:
         self._free_memory_soon(0.0)
         admitted.addTimeout(self._patience_s, self._clock)
         try:
-            await admitted
+            await waiting_for(MEMORY, admitted)
         except TimeoutError:
             self.refused += 1
             raise Overloaded("memory for bodies") from None

@@ -93,6 +93,14 @@ def span(seconds: float) -> str:
     return f"{max(seconds, 0):.0f} s"
 
 
+def latency(seconds: float | None) -> str:
+    """Return a short time, such as "0.4 ms", "12 ms" or "1.3 s"."""
+    if seconds is None:
+        return MISSING
+    value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
+    return f"{value:.1f} {unit}" if value < 9.95 else f"{value:.0f} {unit}"
+
+
 def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     """Return an ISO time in the local time zone, such as "today 15:37". `now` is the time since the
     epoch."""

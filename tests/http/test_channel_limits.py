@@ -200,7 +200,7 @@ def test_the_date_header_follows_the_wall_clock(clock: Clock, echo: Echo) -> Non
 
 def test_every_response_is_reported_to_the_observer(clock: Clock, echo: Echo) -> None:
     seen: list[tuple[str, str, int, float]] = []
-    client = Client(make_site(clock, echo, observe=lambda *facts: seen.append(facts)))
+    client = Client(make_site(clock, echo, observe=lambda *facts: seen.append(facts[:4])))
     client.ask("GET", "/path/x")
     client.ask("GET", "/nowhere")
     client.send(request_bytes("GET", "/hold"))

@@ -112,10 +112,12 @@ class S3Cluster:
         self.cluster.until(lambda: len(got) == len(requests), "all are answered", 2 * PATIENCE_S)
         return [_answer(got[number]) for number in range(len(requests))]
 
-    def begin_sending(self, request: bytes, *, at: str = "n1") -> list[Response]:
+    def begin_sending(
+        self, request: bytes, *, at: str = "n1", port: int = S3_PORT
+    ) -> list[Response]:
         """Send the bytes of a request, and return a list that will have the answer."""
         got: list[Response] = []
-        place = (self.cluster.nodes[at].machine.ip, S3_PORT)
+        place = (self.cluster.nodes[at].machine.ip, port)
         self._http.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
         return got
 

@@ -1,7 +1,7 @@
 """Access control: who a client is, and which requests it may make.
 
-It plugs in as the gate in front of the routes (`dynamo.http.gate`), as the audit of answered
-requests, and with routes of its own. Keys and rights are entries of the kernel's table of buckets.
+It plugs in as the gate in front of the routes (`dynamo.http.gate`), and with routes of its own.
+Keys and rights are entries of the kernel's table of buckets.
 
     service                 builds all of this for a node
     gate                    decides for each request, by the right that stands at its route
@@ -12,7 +12,6 @@ requests, and with routes of its own. Keys and rights are entries of the kernel'
     keys, keys_api          making and revoking keys, their rights, and links
     access_api              `/v1/access`
     setup                   the first key and the admin token of a cluster
-    audit_log               who has changed what, and who was refused
     openapi                 the credentials in `/openapi.json`
     rules/                  signatures, rights, ACLs and policies, without I/O
     verbs/                  `dynamo key` and `dynamo link`

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
-from dynamo.config import Config, ConfigError
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.access_api import AccessApi
-from dynamo.features.access.audit_log import AuditLog
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeys
@@ -17,11 +15,9 @@ from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.setup import AccessSetup
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.http.routes import ApiRoutes
-from dynamo.http.site import Audit
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.log import LogFile
 from dynamo.ops.cluster.host_status import host_statuses
 
 
@@ -62,24 +58,6 @@ class AccessControl:
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
         nodes = partial(_addresses, cluster.view)
         return keys_api.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
-
-
-def build_audit(config: Config, wall_clock: Callable[[], float]) -> Audit | None:
-    """Return what records requests in the audit log, or None if the node has none.
-
-    Raise `ConfigError` if the file cannot be written.
-    """
-    path = config.log.audit
-    if path is None:
-        return None
-    try:
-        file = LogFile(str(path))
-    except OSError as error:
-        problem = (
-            f"{path} cannot be written ({error.strerror}); give a file in a folder that exists"
-        )
-        raise ConfigError("log.audit", f"{problem} and that this user can write to") from None
-    return AuditLog(file.write, config.log.audit_scope, wall_clock).record
 
 
 def _addresses(view: Membership) -> Iterator[str]:

@@ -22,6 +22,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.conditions.rules.proposals import place_behind
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
@@ -63,6 +64,8 @@ class FileExpiry:
     day_ms: int
     """Length of a day in milliseconds."""
 
+    audit: AuditLog
+
     async def expire_file(self, bucket: str, key: str) -> None:
         """Apply the rules of its bucket to all versions of a file."""
         done: set[str] = set()
@@ -94,6 +97,8 @@ class FileExpiry:
             await remove_version(
                 self.coordinator, found, expired, options=STRICT, client_left=client_left
             )
+            is_version = bool(versioning_of(bucket.properties))
+            self.audit.record_expiry(f"{bucket.name}/{file.key}", file.id if is_version else "")
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
         """Give up an upload that began at `begun_ms`, if it is still time for that."""
@@ -152,6 +157,7 @@ class FileExpiry:
         await replace_version(
             self.coordinator, found, draft, options=STRICT, client_left=client_left
         )
+        self.audit.record_expiry(f"{bucket.name}/{file.key}", "")
 
     def _record_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
         """Return the record of a version, as `replace_version` and `remove_version` need it."""

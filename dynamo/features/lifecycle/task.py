@@ -16,6 +16,7 @@ from collections.abc import Awaitable
 import attrs
 
 from dynamo.errors import DynamoError
+from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
@@ -75,6 +76,7 @@ class Lifecycle(Task):
     day_s: float
     """Length of a day in seconds. Only tests change it."""
 
+    audit: AuditLog
     done: int = 0
     """Files and uploads that were handed to `FileExpiry`."""
 
@@ -85,7 +87,7 @@ class Lifecycle(Task):
     _expiry: FileExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)))
+        self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
         self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / LOOKS_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:

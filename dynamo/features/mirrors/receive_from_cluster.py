@@ -43,6 +43,7 @@ from dynamo.features.s3.multipart.stored_parts import (
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
+from dynamo.http.request import Deletion
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -96,6 +97,8 @@ class OfferReceiver:
     request: Offers
     access: RequestAccess
     """The rights of the sender."""
+    deleting: Callable[[str, str, str], Deletion]
+    """`Request.deleting` of the sender's request."""
 
     async def take_all(self) -> list[Reply]:
         """Return the reply to each offer."""
@@ -157,8 +160,12 @@ class OfferReceiver:
             if lacking:
                 return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
             await self._replace(held, offer, await self._join_pieces(offer, upload_id))
-        elif offer.is_deleted or offer.body is not None:
-            await self._replace(held, offer, BufferedBody(offer.body or b""))
+        elif offer.is_deleted or DELETE_MARKER in offer.meta:
+            for_good = offer.version_id if offer.is_deleted and offer.version_id != NULL else ""
+            with self.deleting(self.bucket.name, offer.key, for_good):
+                await self._replace(held, offer, BufferedBody(offer.body or b""))
+        elif offer.body is not None:
+            await self._replace(held, offer, BufferedBody(offer.body))
         else:
             return replace(state, verdict="wants")
         return replace(state, verdict="stored")

@@ -232,7 +232,9 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
         raise invalid_request(f"Name a site, and make at most {OFFERS_MAX} offers.")
 
     bucket = await store.coordinator.find_bucket(call.bucket)
-    receiver = OfferReceiver(store.coordinator, store.encryption, bucket, request, access)
+    receiver = OfferReceiver(
+        store.coordinator, store.encryption, bucket, request, access, call.request.deleting
+    )
     # To join the pieces of a huge file may take longer than the sender waits.
     replies = await to_the_end(receiver.take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

@@ -221,14 +221,15 @@ class Restorer:
         else:
             require_versioning(now.bucket)
             client_left, guard = self.request.has_client_left, access.guard_of(name, key)
-            await self.coordinator.delete(
-                name,
-                key,
-                options=STRICT,
-                condition=guard,
-                client_left=client_left,
-                author=access.author(),
-            )
+            with self.request.deleting(name, key):
+                await self.coordinator.delete(
+                    name,
+                    key,
+                    options=STRICT,
+                    condition=guard,
+                    client_left=client_left,
+                    author=access.author(),
+                )
 
     async def _write_again(self, told: RestoredFile, version_id: str) -> None:
         access, name, key = access_of(self.request), self.bucket.name, told.key

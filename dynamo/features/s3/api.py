@@ -30,6 +30,7 @@ from dynamo.features.s3.error_answers import answer_error
 from dynamo.features.s3.errors import code_of
 from dynamo.features.s3.hooks import SiteHooks
 from dynamo.features.s3.multipart import completion, creation, listings, parts
+from dynamo.features.s3.operation_names import OF_COPIES
 from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
@@ -77,8 +78,9 @@ class S3Api:
     @app.route("/<rest:path>", methods=METHODS)
     async def serve(self, request: Request, path: str) -> Answer | None:
         if self._sites is not None and self._sites.is_visit(request):
+            request.operation = "WebsiteVisit"
             return await self._sites.serve(request)
-        request_id = self._store.new_id()
+        request_id, request.operation = self._store.new_id(), "Unknown"
         node = self._store.coordinator.name
         request.more_headers = (
             (b"X-Amz-Request-Id", request_id.encode()),
@@ -116,12 +118,18 @@ class S3Api:
         request = call.request
         request.foreground = True
         if call.method == "OPTIONS":
+            request.operation = "Preflight"
             return cors.preflight
         if not FROM_PAGES.isdisjoint(call.fields):
             await cors.admit_page(self._store, call, is_open=self._gate is None)
         chosen = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, chosen)
         handler, action = operation.handler, operation.action
+        request.operation = operation.name
+        if b"x-amz-copy-source" in call.fields:
+            request.operation = OF_COPIES.get(operation.name, operation.name)
+        elif operation.name == "ListObjects" and "list-type" in call.query:
+            request.operation = "ListObjectsV2"
         if call.query.get("versionId"):
             action = OF_VERSIONS.get(action, action)
         if chosen:

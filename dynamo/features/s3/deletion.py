@@ -65,7 +65,8 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
     call.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, heeded=HEADERS)
     expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
-    done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
+    with call.request.deleting(call.bucket, call.key, call.version_id):
+        done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
     headers = version_headers(done.marker_id or done.version_id)
     if done.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
@@ -247,16 +248,17 @@ async def _delete_one(
     if named is not None:
         elements.append(element("VersionId", version_id))
     try:
-        action = "DeleteObjectVersion" if version_id else "DeleteObject"
-        await call.access.look_at_file(call.bucket, check_object_key(key))
-        etag = child_text(asked, "ETag")
-        show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
-        call.access.require(action, call.bucket, key)
-        if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
-            raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-        done = await _Deletion(
-            store, call, key, version_id, expected_by_element(asked), bypass
-        ).run()
+        with call.request.deleting(call.bucket, key, version_id):
+            action = "DeleteObjectVersion" if version_id else "DeleteObject"
+            await call.access.look_at_file(call.bucket, check_object_key(key))
+            etag = child_text(asked, "ETag")
+            show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
+            call.access.require(action, call.bucket, key)
+            if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
+                raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
+            done = await _Deletion(
+                store, call, key, version_id, expected_by_element(asked), bypass
+            ).run()
     except Exception as error:
         status, code = code_of(error)
         if code == "NoSuchBucket" or status == 500:

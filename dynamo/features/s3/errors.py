@@ -41,6 +41,7 @@ class S3Error(CallersFault):
     ) -> None:
         super().__init__(detail)
         self.status, self.code, self.headers = status, code, headers
+        self.http_status = status
 
 
 def invalid_argument(detail: str) -> S3Error:

@@ -15,6 +15,7 @@ import attrs
 
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
+from dynamo.features.s3.operation_names import name_operation
 from dynamo.features.s3.store import S3Store
 from dynamo.http.errors import Answer
 
@@ -46,6 +47,8 @@ class S3Operation:
     """The name by which bucket policies allow or deny it, one of `s3_actions.ACTIONS`."""
     takes_version: bool
     """True if it can be about one version of an object (`?versionId`)."""
+    name: str
+    """The name that AWS has for it."""
 
 
 class Operations(list[S3Operation]):
@@ -57,7 +60,10 @@ class Operations(list[S3Operation]):
         path, _, sub_resources = target.partition("?")
 
         def declare(handler: H) -> H:
-            self.append(S3Operation(handler, method, path, sub_resources, action, takes_version))
+            name = name_operation(request, action)
+            self.append(
+                S3Operation(handler, method, path, sub_resources, action, takes_version, name)
+            )
             return handler
 
         return declare

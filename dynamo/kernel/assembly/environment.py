@@ -13,6 +13,7 @@ from dynamo.kernel.journal import Journal
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.disk.disk import OpenDisk
+from dynamo.runtime.folder import Folder, MemoryFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
 from dynamo.runtime.worker_threads import Run, run_here
@@ -45,6 +46,9 @@ class Environment:
 
     spool: Spool | None = None
     """The file in which the bytes of paused uploads wait. Without it they stay in memory."""
+
+    audit_folder: Folder = attrs.field(factory=MemoryFolder)
+    """The place for what the seam `Audit` records."""
 
     pauses: PauseDetector = attrs.Factory(lambda env: PauseDetector(env.reactor), takes_self=True)
     journal: Journal = attrs.field(init=False)

@@ -36,7 +36,7 @@ class Kernel:
         seams: Seams,
         make_cluster: Callable[..., ClusterParts] = ClusterParts,
     ) -> None:
-        self.settings, self.env, self._seams = settings, env, seams
+        self.settings, self.env, self.seams = settings, env, seams
         given = settings, env, seams
         self.storage = storage = StorageParts(settings, env, self._observe)
         self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
@@ -49,7 +49,7 @@ class Kernel:
 
     def start(self) -> None:
         """Take part in the cluster. Raise `CannotListenError` if the port for peers is in use."""
-        given = self.settings, self.env, self._seams
+        given = self.settings, self.env, self.seams
         self.peer_port = PeerPort(*given, self.cluster, self.replica, self.limits)
         self.peer_port.open()
         self.join()

@@ -14,6 +14,7 @@ from dynamo.http.browser_guard import Guard, only_members
 from dynamo.http.connections import Connections
 from dynamo.http.errors import answer_error
 from dynamo.http.gate import Gate
+from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
@@ -56,6 +57,8 @@ class SharedLimits:
         if env.spool is not None:
             self.clients.after_pauses = return_free_memory
         self.peers = MemoryBudget(reactor, for_peers, limits.request_timeout)
+        self.running: set[Request] = set()
+        """The requests of clients whose handlers wait."""
         self._connections = {
             "api": Connections(reactor, min(limits.connections, open_files - kept)),
             "cluster": Connections(reactor, kept // 2),
@@ -78,6 +81,7 @@ class SharedLimits:
             budget=self.clients,
             connections=self._connections["api"],
             audit=self._seams.audit,
+            running=self.running,
             spool=self._env.spool,
         )
 

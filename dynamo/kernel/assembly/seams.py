@@ -21,7 +21,7 @@ class Seams:
     """`Seams()` is the kernel alone. `dynamo.node.features` has the values of a whole node."""
 
     audit: Audit | None = None
-    """Called with each answered request of a client."""
+    """Called with each request of a client when it has ended."""
 
     messages: MessageTable = KERNEL_MESSAGES
     """The messages between nodes."""

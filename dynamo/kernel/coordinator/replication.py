@@ -164,6 +164,8 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
             for owner in ring.preference.missed:
                 self._keep_hint(owner)
         self._answer_if_decided()
+        if self.answered.called:
+            self._timeline = None  # The request does not wait for the others.
         self.begin()
 
     def give_up(self, failure: Failure) -> None:
@@ -344,10 +346,12 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         for ring in self._rings:
             verdict = ring.tally.verdict
             if verdict == "lost" or (is_late and verdict == "pending"):
+                self.release_request()
                 self.answered.errback(self._error_of(ring.tally))
                 return
             is_won = is_won and verdict == "won"
         if is_won:
+            self.release_request()
             self.answered.callback(None)
 
     def _error_of(self, tally: WriteTally) -> DynamoError:

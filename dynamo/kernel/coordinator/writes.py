@@ -43,6 +43,7 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply
 from dynamo.log import make_logger
+from dynamo.runtime.timeline import waiting_for
 
 RENEWAL_S = 60.0
 """Least seconds between two new actor names that a node takes because too many dots are open."""
@@ -219,7 +220,7 @@ class WriteCoordinator:
             )
             # Once on disk, the version has to reach the other replicas, even if the client goes.
             spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
-            stored.addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
+            waiting_for(me, stored).addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
             await spread.answered
         except (StorageFault, Overloaded) as error:
             if spread is not None and spread.record is not None:

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import DynamoError
 from dynamo.kernel.quorum.timeout_queue import Timeout, TimeoutQueue
 from dynamo.log import make_logger
+from dynamo.runtime import timeline
 
 ASK_NEXT_AFTER_S = 0.15
 """Seconds of silence after which the next node is asked as well."""
@@ -31,8 +32,8 @@ log = make_logger()
 class Poll(Generic[K, T]):
     """Questions to several nodes, and their answers of the type `T`.
 
-    Each question has a name of the type `K`, which is mostly that of its node. If there is a
-    `pace`, `note_silence` is called after its seconds.
+    Each question has a name of the type `K`, which is that of its node, or a tuple that begins with
+    that. If there is a `pace`, `note_silence` is called after its seconds.
 
     Questions are never cancelled, because that would close the connection to a slow node. So
     answers are still noted after a wait has ended.
@@ -54,6 +55,11 @@ class Poll(Generic[K, T]):
         self._until = inf
         self._noting = 0
         """Calls of the hooks that are in progress. A question that they ask may end at once."""
+        self._timeline = timeline.current.get()
+        self._is_awaited = False
+        """True while the timeline of a client's request counts this wait."""
+        self._last: K | None = None
+        """The question that has ended last, while nothing else has happened since."""
 
     def ask(self, name: K, asked: Deferred[T]) -> None:
         """Add a question. `asked` is the Deferred of its answer."""
@@ -76,6 +82,9 @@ class Poll(Generic[K, T]):
         self._is_waiting, self.is_over = True, False
         self.go_on()
         if self._is_waiting:
+            if self._timeline is not None and not self._is_awaited:
+                self._is_awaited = True
+                self._timeline.begin(self)
             self._until = self.clock.seconds() + seconds
             self._set_timer(inf if self._pace is None else self._pace.seconds, seconds)
 
@@ -88,6 +97,19 @@ class Poll(Generic[K, T]):
                 self._end()
             elif self.open:
                 return
+
+    @property
+    def place(self) -> str:
+        """The node whose answer has ended the wait, or else those that have not answered."""
+        if self._last is not None:
+            return _node_of(self._last)
+        return " ".join(sorted({*map(_node_of, self.open)})) or timeline.WORK
+
+    def release_request(self) -> None:
+        """Note that the client's request waits no longer, although the questions may go on."""
+        if self._timeline is not None and self._is_awaited:
+            self._is_awaited = False
+            self._timeline.end(self)
 
     def missing_answers(self) -> str:
         """Return one clause that says which nodes gave no answer, and why."""
@@ -132,6 +154,7 @@ class Poll(Generic[K, T]):
 
     def _ended(self, result: T | Failure, name: K) -> None:
         self.open.discard(name)
+        self._last = name
         self._noting += 1
         try:
             if not isinstance(result, Failure):
@@ -147,6 +170,7 @@ class Poll(Generic[K, T]):
             self._noting -= 1
         if self._is_waiting:
             self.go_on()
+        self._last = None
 
     def _set_timer(self, seconds: float, left_s: float) -> None:
         if self._pace is not None and seconds == self._pace.seconds <= left_s:
@@ -177,11 +201,16 @@ class Poll(Generic[K, T]):
             done.callback(None)
 
     def _stop(self, _: object = None) -> None:
+        self.release_request()
         timer = self._timer
         self._is_waiting, self.is_over = False, True
         self._timer = self._done = self._is_enough = None
         if timer is not None:
             timer.cancel()
+
+
+def _node_of(question: Hashable) -> str:
+    return str(question[0] if isinstance(question, tuple) else question)
 
 
 class Inquiry(Poll[str, T]):

@@ -33,6 +33,9 @@ VERIFIED_CHUNKS = TWIN_TRIES
 BRIEF_READS = TWIN_TRIES
 """A member can be asked for a part of a list of chunks."""
 
+AUDITS_AND_TRACES = TWIN_TRIES
+"""A member can be asked for its audit log, and for the requests of its clients."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

@@ -131,17 +131,18 @@ class FileForms:
         await rights_of(request).look_and_require("DeleteObject", bucket, key)
         request.foreground = True
         context = await self._context(fields, bucket, key)
-        written = await self.coordinator.delete(
-            bucket,
-            key,
-            context=context,
-            options=_OPTIONS,
-            expect="present",
-            condition=rights_of(request).guard_of(bucket, key),
-            attempt=read_attempt(request),
-            client_left=request.has_client_left,
-            author=rights_of(request).author(),
-        )
+        with request.deleting(bucket, key):
+            written = await self.coordinator.delete(
+                bucket,
+                key,
+                context=context,
+                options=_OPTIONS,
+                expect="present",
+                condition=rights_of(request).guard_of(bucket, key),
+                attempt=read_attempt(request),
+                client_left=request.has_client_left,
+                author=rights_of(request).author(),
+            )
         return answer(Success("Success", host_of(written.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
@@ -177,6 +178,7 @@ class FileForms:
         with ExitStack() as scope:
             fields, upload = await read_upload_form(request, needed, self.coordinator, scope)
             bucket, key = bucket_and_key(fields)
+            request.audit_note = AuditNote(target=f"{bucket}/{key}")
             await rights_of(request).look_and_require("write", bucket, key)
             written = await self.coordinator.put(
                 bucket,

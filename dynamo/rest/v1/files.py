@@ -158,16 +158,17 @@ class FilesApi:
         refuse_unheeded(request.head.fields, CONTEXT)
         request.foreground = True
         context = await self._context(request, name, path)
-        written = await self.coordinator.delete(
-            name,
-            path,
-            context=context,
-            options=options,
-            condition=read_condition(request, name, path),
-            attempt=read_attempt(request),
-            client_left=request.has_client_left,
-            author=rights_of(request).author(),
-        )
+        with request.deleting(name, path):
+            written = await self.coordinator.delete(
+                name,
+                path,
+                context=context,
+                options=options,
+                condition=read_condition(request, name, path),
+                attempt=read_attempt(request),
+                client_left=request.has_client_left,
+                author=rights_of(request).author(),
+            )
         return Answer(204, list(node_headers(written.coordinator, written.replicas)))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])

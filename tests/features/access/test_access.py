@@ -21,7 +21,7 @@ from dynamo.features.access.rules.signature_v4 import make_link
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes, Audit, Site, site
+from dynamo.http.site import ApiRoutes, Site, site
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -97,6 +97,8 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/cluster/remove": NOBODY_ELSE,
     "GET /v1/problems": NOBODY_ELSE,
     "GET /v1/room": NOBODY_ELSE,
+    "GET /v1/audit": NOBODY_ELSE,
+    "GET /v1/trace": NOBODY_ELSE,
     "GET /v1/events": NOBODY_ELSE,
     "GET /v1/ring": NOBODY_ELSE,
     "GET /v1/repair": NOBODY_ELSE,
@@ -199,9 +201,9 @@ def all_routes() -> ApiRoutes:
 class Node:
     """A node whose handlers all answer 200, behind real access control."""
 
-    def __init__(self, address: str = "127.0.0.1", audit: Audit | None = None) -> None:
+    def __init__(self, address: str = "127.0.0.1") -> None:
         """Clients come from `address`."""
-        self._address, self._audit = address, audit
+        self._address = address
         nothing: Any = None
         self.clock = Clock()
         self.clock.advance(1_800_000_000)
@@ -230,7 +232,6 @@ class Node:
                 reactor=self.clock,
                 wall_clock=self.clock.seconds,
                 body_limit=1000,
-                audit=self._audit,
                 gate=gate,
             )
         )

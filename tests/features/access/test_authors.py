@@ -103,3 +103,15 @@ def test_a_client_neither_chooses_the_author_nor_gets_it_as_metadata(users: User
     assert read(users, f"{bucket}/versions/f")["versions"][0]["author"] == author(users, "alt")
     headers = users.ask("alt", "GET", f"{bucket}/f").headers
     assert {n: v for n, v in headers.items() if "author" in n} == {"x-amz-meta-author": "main"}
+
+
+def test_a_form_cannot_write_the_metadata_of_the_store(users: Users) -> None:
+    bucket = shared_bucket(users, has_versions=False)
+    fields = {"key": "f", "x-amz-meta-::author": "lifecycle", "file": "x"}
+    parts = (
+        f'--b\r\nContent-Disposition: form-data; name="{n}"\r\n\r\n{v}\r\n'
+        for n, v in fields.items()
+    )
+    body, kind = f"{''.join(parts)}--b--\r\n".encode(), "multipart/form-data; boundary=b"
+    answer = users.ask("", "POST", bucket, body, {"Content-Type": kind})
+    assert (answer.status, b"has a colon" in answer.body) == (400, True)

@@ -49,8 +49,14 @@ class Expiring:
         coordinator = self.cluster.nodes["n1"].coordinator
         self.cluster.run(coordinator.change_documents("b", lambda _: texts))
         nodes = self.cluster.nodes.items()
-        self.expiries = {n: FileExpiry(node.coordinator, int(DAY_S * 1000)) for n, node in nodes}
-        self.tasks = {n: Lifecycle(node.coordinator, node.records, DAY_S) for n, node in nodes}
+        self.expiries = {
+            n: FileExpiry(node.coordinator, int(DAY_S * 1000), node.features.audit)
+            for n, node in nodes
+        }
+        self.tasks = {
+            n: Lifecycle(node.coordinator, node.records, DAY_S, node.features.audit)
+            for n, node in nodes
+        }
 
     def pass_days(self, days: float) -> None:
         """Let time pass, and let each node look through the bucket once."""
@@ -62,7 +68,7 @@ class Expiring:
     def expire(self, key: str, meanwhile: Callable[[], Awaitable[object]]) -> None:
         """Apply the rules to a file. Do something else right before the file is changed."""
         racing: Any = Racing(self.cluster.nodes["n1"].coordinator, meanwhile)
-        expiry = FileExpiry(racing, int(DAY_S * 1000))
+        expiry = FileExpiry(racing, int(DAY_S * 1000), self.expiries["n1"].audit)
         self.cluster.run(expiry.expire_file("b", key))
 
     def delete_rules(self, at: str) -> None:

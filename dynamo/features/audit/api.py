@@ -1,0 +1,136 @@
+"""The search in the audit logs of all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest
+from dynamo.features.audit.messages import AuditFindings, AuditSearch
+from dynamo.features.audit.rules import (
+    DELETING,
+    NUMBER_MAX,
+    SHARES,
+    AuditEntry,
+    AuditQuery,
+    Kind,
+    Place,
+    merge_findings,
+)
+from dynamo.http.description import Named, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
+from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
+from dynamo.text.moments import read_moment, timestamp
+
+PAGE_MAX = 1000
+FOUND_MAX = 10_000
+"""Entries that all members together are asked for."""
+
+PATIENCE_S = 8.0
+
+FILE_AND_KEY: Named = {
+    "file": about(str, "Only this `BUCKET/KEY`, or all below `BUCKET/` or `BUCKET/FOLDER/`."),
+    "key": about(str, "Only the access key with this id or name."),
+}
+_PARAMETERS: Named = {
+    **FILE_AND_KEY,
+    "since": about(str, "Only from this time on, such as `2026-12-24T18:00:00Z`, or `2h` ago."),
+    "until": about(str, "Only up to this time."),
+    "only": about(Literal["deletes"], "Only deletes of files, versions and buckets."),
+    "start_after": about(str, "`next` of the last page."),
+    **PAGE_LIMIT,
+}
+
+
+class _Dropped(msgspec.Struct):
+    """Old entries that a node has deleted, to stay within `log.audit_bytes`."""
+
+    node: str
+    kind: Kind
+    before: Moment
+
+
+class _AuditPage(msgspec.Struct):
+    """Entries of the audit log, the newest first."""
+
+    entries: list[AuditEntry]
+    next: str | None
+    """The `start_after` for the next page, None on the last one. A page may be short, or empty."""
+
+    silent: list[SilentNode]
+    dropped: list[_Dropped]
+
+
+@attrs.define(eq=False)
+class AuditApi:
+    """The route `/v1/audit`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/audit", methods=["GET"])
+    @describe("Cluster", query=_PARAMETERS, answers={200: _AuditPage})
+    async def search_audit_log(self, request: Request) -> Answer:
+        """Search the audit logs of all nodes: who has deleted or changed what, and when."""
+        given, coordinator = read_query(request, _PARAMETERS), self.coordinator
+        limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
+        before = _read_place(given.get("start_after"))
+        query = _read_search(given, before[0], coordinator.wall_ms() / 1000)
+        # The first entry of a member may be one of the last page.
+        asked = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
+        replies, silent = await ask_all_members(
+            coordinator.view,
+            coordinator.clock,
+            AuditSearch(query, asked),
+            AuditFindings,
+            PATIENCE_S,
+        )
+        found = {name: reply.entries for name, reply in replies.items()}
+        entries, end = merge_findings(found, asked, before, limit)
+        dropped = [
+            _Dropped(name, kind, timestamp(number // 1000))
+            for name, reply in sorted(replies.items())
+            for kind, number in reply.beginnings.items()
+            if kind in query.kinds and number > query.least
+        ]
+        return json_answer(_AuditPage(entries, end and f"{end[0]}-{end[1]}", silent, dropped))
+
+
+def read_file(given: Mapping[str, str]) -> str:
+    """Return the parameter `file`. A name without a slash is that of a bucket."""
+    file = given.get("file", "")
+    return f"{file}/" if file and "/" not in file else file
+
+
+def _read_search(given: Mapping[str, str], most: int, now: float) -> AuditQuery:
+    if given.get("only", "deletes") != "deletes":
+        raise BadRequest("bad_parameter", "only must be deletes.")
+    least = _read_time(given, "since", now)[0] * 1000 if "since" in given else 0
+    if "until" in given:
+        most = min(most, _read_time(given, "until", now)[1] * 1000 + 999)
+    kinds = DELETING if "only" in given else tuple(SHARES)
+    return AuditQuery(read_file(given), given.get("key", ""), kinds, least, most)
+
+
+def _read_time(given: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
+    try:
+        return read_moment(given[name], now, is_local=False)
+    except ValueError as error:
+        raise BadRequest("bad_parameter", f"{name} {error}.") from None
+
+
+def _read_place(text: str | None) -> Place:
+    if text is None:
+        return NUMBER_MAX, ""
+    number, _, name = text.partition("-")
+    if not (number.isascii() and number.isdigit() and len(number) <= 18 and name):
+        raise BadRequest("bad_parameter", "start_after must be the `next` of a page.")
+    return int(number), name

@@ -1,0 +1,168 @@
+"""Records the entries of one process.
+
+No request waits for its entry. Entries gather for a moment, and another thread writes them. So a
+disk that is full or hangs stops no client, and a crash loses the entries of the last moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IDelayedCall
+
+from dynamo.config import Config, ConfigError
+from dynamo.errors import StorageFault
+from dynamo.features.audit.messages import AuditFindings, AuditSearch
+from dynamo.features.audit.requests import entries_of, is_notable
+from dynamo.features.audit.rules import AuditEntry
+from dynamo.features.audit.segments import Segments
+from dynamo.http.request import Request
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
+from dynamo.log import LogFile
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.text.moments import timestamp
+
+REFUSALS_MAX = 10
+"""Refusals that are recorded in one second. Anybody can cause them."""
+
+GATHER_S = 0.02
+WAITING_MAX = 20_000
+"""Entries that may wait for the disk."""
+
+_SECOND = 1_000_000
+
+
+@attrs.define(eq=False)
+class AuditLog:
+    """The audit log of one process. Raises `ConfigError` if `log.audit` cannot be written."""
+
+    config: Config
+    env: Environment
+
+    _segments: Segments = attrs.field(init=False)
+    _copy: LogFile | None = attrs.field(init=False)
+    """The file `log.audit`, for programs that collect logs."""
+
+    _waiting: list[AuditEntry] = attrs.field(factory=list)
+    _timer: IDelayedCall | None = None
+    _writing: DeferredLock = attrs.field(factory=DeferredLock)
+    _searching: DeferredLock = attrs.field(factory=DeferredLock)
+    _number: int = 0
+    _second: int = 0
+    _refusals: int = 0
+    """Refusals in this second."""
+
+    _left_out: int = 0
+    _fault: str = ""
+    """The reason why the last entries were not written, or ""."""
+
+    def __attrs_post_init__(self) -> None:
+        log = self.config.log
+        self._segments = Segments(
+            self.env.audit_folder, log.audit_bytes // self.config.node.processes
+        )
+        try:
+            self._copy = None if log.audit is None else LogFile(str(log.audit))
+        except OSError as error:
+            problem = f"{log.audit} cannot be written ({error.strerror}); give a file in a folder"
+            raise ConfigError(
+                "log.audit", f"{problem} that exists and that this user can write to"
+            ) from None
+
+    def record(self, request: Request) -> None:
+        """Record a request that has ended, if it matters."""
+        if is_notable(request) or self.config.log.audit_scope == "all":
+            for entry in entries_of(request):
+                self._add(entry)
+
+    def record_expiry(self, file: str, version_id: str) -> None:
+        """Record that a lifecycle rule has deleted `BUCKET/KEY`, or one of its versions."""
+        entry = AuditEntry(
+            key=LIFECYCLE_RULE,
+            address="",
+            action="Expiration",
+            target=file,
+            outcome="done",
+            status=0,
+            kind="expiry",
+            file=file,
+            version=version_id,
+        )
+        self._add(entry)
+
+    def flush(self) -> Deferred[None]:
+        """Write all entries that wait."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        return self._writing.run(self._write)
+
+    async def search(self, asked: AuditSearch) -> AuditFindings:
+        """Answer the question of a member. Raise `StorageFault` if the log cannot be read."""
+        segments = self._segments
+        if not segments.limit:
+            raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
+
+        def find() -> AuditFindings:
+            return AuditFindings(segments.search(asked.query, asked.limit), segments.beginnings())
+
+        await self.flush()
+        try:
+            return await self._searching.run(self.env.in_thread, find)
+        except OSError as error:
+            raise StorageFault(f"cannot read its audit log ({error.strerror})") from error
+
+    def problems(self) -> Iterable[Problem]:
+        """Yield a problem while entries are lost."""
+        if self._fault:
+            node = host_of(self.config.node.name)
+            yield Problem(
+                "log_fails",
+                "warn",
+                node,
+                f"The audit log of {node} cannot be written: {self._fault}.",
+                "No file is affected, but `dynamo audit` lacks entries.",
+                (Remedy("Make room on the disk of its data directory, or repair that."),),
+            )
+
+    def _add(self, entry: AuditEntry) -> None:
+        now = int(self.env.wall_clock() * _SECOND)
+        if entry.outcome == "refused" and not self._may_record_refusal(now // _SECOND):
+            self._left_out += 1
+            return
+        if len(self._waiting) >= WAITING_MAX:
+            self._left_out, self._fault = self._left_out + 1, "its disk does not keep up"
+            return
+        self._number = self._number + 1 if 0 <= self._number - now < _SECOND else now
+        entry.number, entry.time = self._number, timestamp(self._number // 1000)
+        entry.left_out, self._left_out = self._left_out, 0
+        if self._timer is None or not (self._timer.active() or self._waiting):
+            self._timer = self.env.reactor.callLater(GATHER_S, self.flush)
+        self._waiting.append(entry)
+
+    def _may_record_refusal(self, second: int) -> bool:
+        if second != self._second:
+            self._second, self._refusals = second, 0
+        self._refusals += 1
+        return self._refusals <= REFUSALS_MAX
+
+    async def _write(self) -> None:
+        entries, self._waiting = self._waiting, []
+        if not entries:
+            return
+        try:
+            await self.env.in_thread(lambda: self._store(entries))
+            self._fault = ""
+        except OSError as error:
+            self._left_out += sum(1 + entry.left_out for entry in entries)
+            self._fault = error.strerror or type(error).__name__
+
+    def _store(self, entries: list[AuditEntry]) -> None:
+        if self._copy is not None:
+            self._copy.write(msgspec.json.Encoder().encode_lines(entries).decode())
+        if self._segments.limit:
+            self._segments.append(entries)

@@ -1,0 +1,88 @@
+"""Says what a request was about, and who has sent it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import unquote
+
+from msgspec.structs import replace
+
+from dynamo.features.audit.rules import REFUSED, AuditEntry, Kind, outcome_of
+from dynamo.http.request import Request
+from dynamo.http.request_head import SAFE_METHODS
+from dynamo.kernel.model.formats.authors import decode_author
+from dynamo.rest.client_rights import rights_of
+
+TARGET_CHARS_MAX = 1400
+"""The names of a bucket and a file fit, with a route before them."""
+
+_OF_CHANGES = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
+"""The rights for routes that change more than files."""
+
+_END_OF_BUCKET = ("DeleteBucket", "DELETE /v1/buckets/<bucket>", "POST /delete/bucket/")
+
+
+def is_notable(request: Request) -> bool:
+    """Return True if a request has deleted files, was refused, or is meant to change more than
+    files."""
+    if request.deletions or request.code in REFUSED:
+        return True
+    if request.audit_note is not None:
+        return request.audit_note.is_change
+    return request.method not in SAFE_METHODS and request.description.needs in _OF_CHANGES
+
+
+def entries_of(request: Request) -> Iterator[AuditEntry]:
+    """Yield an entry for each file that a request was to delete, or else one for the request."""
+    entry = describe_request(request)
+    if not request.deletions:
+        yield entry
+    for each in request.deletions:
+        file, status = each.file[:TARGET_CHARS_MAX], each.status
+        yield replace(
+            entry,
+            target=file if entry.target == entry.file else entry.target,
+            file=file,
+            version=each.version_id[:TARGET_CHARS_MAX],
+            outcome=outcome_of(status),
+            status=status,
+            kind="refusal" if 400 <= status < 500 else "delete",
+        )
+
+
+def describe_request(request: Request) -> AuditEntry:
+    """Return the entry for a request as a whole. It has no query, because that may be a secret."""
+    note, status = request.audit_note, request.code if request.startedWriting else 0
+    action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
+    kind: Kind = "change" if is_notable(request) else "request"
+    if 400 <= status < 500:
+        kind = "refusal"
+    elif action in _END_OF_BUCKET:
+        kind = "delete"
+    author = decode_author(rights_of(request).author())
+    return AuditEntry(
+        key=request.access.key_id or request.access.kind,
+        name="" if author is None else author.name,
+        address=getattr(request.client, "host", ""),
+        action=action,
+        target=((note and note.target) or unquote(request.path.decode("ascii")))[:TARGET_CHARS_MAX],
+        outcome=outcome_of(status),
+        status=status,
+        kind=kind,
+        file=_file_of(request)[:TARGET_CHARS_MAX],
+    )
+
+
+def _file_of(request: Request) -> str:
+    """Return `BUCKET/KEY` or `BUCKET/`, or "" if a request is about neither."""
+    parts = request.route.split("/")
+    if "<bucket>" in parts:
+        given = dict(
+            zip(parts, request.path.decode("ascii").split("/", len(parts) - 1), strict=False)
+        )
+        return unquote(f"{given.get('<bucket>', '')}/{given.get('<rest:key>', '')}")
+    note = request.audit_note
+    if note is None or not (request.operation or request.description.tag == "Forms"):
+        return ""
+    bucket, _, key = note.target.partition("/")
+    return f"{bucket}/{key}" if bucket else ""

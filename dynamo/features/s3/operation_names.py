@@ -1,0 +1,50 @@
+"""The names that AWS has for the operations, for metrics and traces.
+
+Most follow from the method and from the action by which a policy allows the operation.
+"""
+
+from __future__ import annotations
+
+import re
+
+_NAMES = {
+    "GET /": "ListBuckets",
+    "PUT /bucket": "CreateBucket",
+    "GET /bucket": "ListObjects",
+    "POST /bucket": "PostObject",
+    "POST /bucket?delete": "DeleteObjects",
+    "DELETE /bucket?lifecycle": "DeleteBucketLifecycle",
+    "GET /bucket?versions": "ListObjectVersions",
+    "GET /bucket?uploads": "ListMultipartUploads",
+    "GET /bucket/key?attributes": "GetObjectAttributes",
+    "POST /bucket/key?uploads": "CreateMultipartUpload",
+    "PUT /bucket/key?partNumber&uploadId": "UploadPart",
+    "GET /bucket/key?uploadId": "ListParts",
+    "POST /bucket/key?uploadId": "CompleteMultipartUpload",
+}
+_OF_SETTINGS = {
+    "accelerate": "BucketAccelerateConfiguration",
+    "analytics": "BucketAnalyticsConfiguration",
+    "intelligent-tiering": "BucketIntelligentTieringConfiguration",
+    "inventory": "BucketInventoryConfiguration",
+    "metrics": "BucketMetricsConfiguration",
+    "cors": "BucketCors",
+    "encryption": "BucketEncryption",
+    "lifecycle": "BucketLifecycleConfiguration",
+    "notification": "BucketNotificationConfiguration",
+    "object-lock": "ObjectLockConfiguration",
+    "publicAccessBlock": "PublicAccessBlock",
+    "replication": "BucketReplication",
+    "dynamo-mirror": "MirrorOffers",
+}
+
+OF_COPIES = {"PutObject": "CopyObject", "UploadPart": "UploadPartCopy"}
+"""The names of the operations if the request names a source."""
+
+
+def name_operation(request: str, action: str) -> str:
+    """Return the name of the operation for a `request` such as `GET /bucket/key?tagging`."""
+    method, sub_resources = request.partition(" ")[0], request.partition("?")[2]
+    thing = _OF_SETTINGS.get(sub_resources) or re.sub("^(Get|Put|Head|Delete)", "", action)
+    is_named = thing == action
+    return _NAMES.get(request) or (action if is_named else method.capitalize() + thing)

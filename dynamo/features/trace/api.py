@@ -1,0 +1,77 @@
+"""The requests that run in the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from operator import attrgetter
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest
+from dynamo.features.audit.api import FILE_AND_KEY, read_file
+from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
+from dynamo.http.description import Named, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
+from dynamo.rest.parameters import SECONDS, read_query
+
+REQUESTS_MAX = 3000
+"""Requests that all members together are asked for."""
+
+PAST_S = 600.0
+PATIENCE_S = 2.0
+
+_PARAMETERS: Named = {
+    **FILE_AND_KEY,
+    "slower": about(float, "Only requests that have taken so many seconds.", ge=0, lt=10**9),
+    "past": about(
+        float, "Seconds in which requests may have ended. By default 600.", ge=0, lt=10**9
+    ),
+}
+
+
+class _Trace(msgspec.Struct):
+    """Requests of clients, the oldest first."""
+
+    requests: list[TracedRequest]
+    cut: bool
+    """True if there were more. The slowest of each node are here."""
+
+    silent: list[SilentNode]
+
+
+@attrs.define(eq=False)
+class TraceApi:
+    """The route `/v1/trace`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/trace", methods=["GET"])
+    @describe("Cluster", query=_PARAMETERS, answers={200: _Trace})
+    async def trace_requests(self, request: Request) -> Answer:
+        """List the running requests of all nodes and the last slow ones, with their times.
+
+        For the next 10 seconds the nodes also keep the quick ones. So ask again to see all.
+        """
+        given, view = read_query(request, _PARAMETERS), self.coordinator.view
+        wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))
+        limit = max(REQUESTS_MAX // count_members(view), 1)
+        question = TraceRead(wanted, _seconds(given, "past", PAST_S), limit)
+        replies, silent = await ask_all_members(
+            view, self.coordinator.clock, question, TraceReply, PATIENCE_S
+        )
+        found = [each for reply in replies.values() for each in reply.requests]
+        found.sort(key=attrgetter("began", "node", "number"))
+        return json_answer(_Trace(found, any(reply.is_cut for reply in replies.values()), silent))
+
+
+def _seconds(given: Mapping[str, str], name: str, default: float) -> float:
+    if name in given and SECONDS.fullmatch(given[name]) is None:
+        raise BadRequest("bad_parameter", f"{name} must be a number of seconds, such as 0.5.")
+    return float(given.get(name, default))

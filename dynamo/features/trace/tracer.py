@@ -1,0 +1,106 @@
+"""The requests of one process: those that run, the last slow ones, and all while somebody looks."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from heapq import nlargest
+from operator import attrgetter
+
+import attrs
+
+from dynamo.features.audit.requests import describe_request
+from dynamo.features.audit.rules import is_within
+from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
+from dynamo.http.request import Request
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.runtime.timeline import CLIENT
+from dynamo.text.moments import timestamp
+
+SLOW_S = 0.25
+SLOW_MAX = 100
+"""So many requests that took longer than `SLOW_S` are kept, even if nobody looks."""
+
+WATCHED_MAX = 2000
+WATCH_S = 10.0
+"""Seconds after a question in which all requests that it asks for are kept."""
+
+FILTERS_MAX = 8
+
+_Ended = tuple[float, TracedRequest]
+"""A request behind the time at which it ended, by the reactor's clock."""
+
+
+@attrs.define(eq=False)
+class Tracer:
+    """The requests to the member `name`."""
+
+    name: str
+    env: Environment
+
+    _slow: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=SLOW_MAX))
+    _watched: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=WATCHED_MAX))
+    _filters: dict[TraceFilter, float] = attrs.field(factory=dict)
+    """The time until which each is in use, the earliest first."""
+
+    def record(self, request: Request) -> None:
+        """Keep a request that has ended, if it was slow or somebody looks."""
+        now = self.env.reactor.seconds()
+        took = now - request.started
+        if not (request.foreground and (took >= SLOW_S or self._filters)):
+            return
+        self._filters = {each: until for each, until in self._filters.items() if until > now}
+        if took < min([SLOW_S, *(each.slower_s for each in self._filters)]):
+            return
+        traced = self._describe(request, now, has_ended=True)
+        if took >= SLOW_S:
+            self._slow.append((now, traced))
+        if any(_is_wanted(traced, each) for each in self._filters):
+            self._watched.append((now, traced))
+
+    def read(self, running: Iterable[Request], asked: TraceRead) -> TraceReply:
+        """Answer the question of a member, and keep what it asks for from now on."""
+        now, watched = self.env.reactor.seconds(), self._watched
+        others = [each for each in self._filters.items() if each[0] != asked.wanted]
+        self._filters = dict([*others[1 - FILTERS_MAX :], (asked.wanted, now + WATCH_S)])
+        since = now - asked.past_s
+        found = list(
+            {id(each): each for at, each in (*self._slow, *watched) if at >= since}.values()
+        )
+        found += [self._describe(each, now, has_ended=False) for each in running if each.foreground]
+        found = [each for each in found if _is_wanted(each, asked.wanted)]
+        has_lost = len(watched) == WATCHED_MAX and watched[0][0] > since
+        slowest = nlargest(asked.limit, found, key=attrgetter("seconds"))
+        return TraceReply(slowest, has_lost or len(found) > asked.limit)
+
+    def _describe(self, request: Request, now: float, *, has_ended: bool) -> TracedRequest:
+        entry, timeline, took = describe_request(request), request.timeline, now - request.started
+        assert timeline is not None, "a request of a client has one"
+        spent = timeline.spent()
+        spent[CLIENT] = spent.get(CLIENT, 0.0) + request.begun - request.started
+        ordered = sorted(spent.items(), key=lambda each: -each[1])
+        return TracedRequest(
+            node=self.name,
+            began=timestamp(int((self.env.wall_clock() - took) * 1000)),
+            number=int(request.started * 1_000_000),
+            key=entry.key,
+            name=entry.name,
+            address=entry.address,
+            operation=request.operation or request.method.decode("ascii"),
+            file=entry.file or entry.target,
+            status=entry.status if has_ended else None,
+            seconds=round(took, 6),
+            spent={self._word(place): round(each, 6) for place, each in ordered if each > 0},
+            waits_for=None if has_ended else self._word(timeline.place),
+        )
+
+    def _word(self, place: str) -> str:
+        """Return a place of a timeline as `TracedRequest.spent` has it."""
+        if place.startswith(":"):
+            return place[1:]
+        return "disk" if place == self.name else f"node {place}"
+
+
+def _is_wanted(request: TracedRequest, wanted: TraceFilter) -> bool:
+    has_key = wanted.key in ("", request.key, request.name)
+    return has_key and request.seconds >= wanted.slower_s and is_within(request.file, wanted.file)

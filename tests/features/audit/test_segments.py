@@ -1,0 +1,103 @@
+"""The files of the audit log, and the pages that are made of the findings of several members."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from typing import Any
+
+from dynamo.features.audit.rules import NUMBER_MAX, AuditEntry, AuditQuery, Place, merge_findings
+from dynamo.features.audit.segments import Segments
+from dynamo.runtime.folder import DiskFolder, MemoryFolder
+
+LIMIT = 400_000
+
+
+def entry(number: int, kind: Any = "delete", file: str = "b/f", key: str = "K") -> AuditEntry:
+    fields: dict[str, Any] = {"address": "", "action": "", "outcome": "done", "status": 200}
+    return AuditEntry(number=number, kind=kind, file=file, target=file, key=key, **fields)
+
+
+def numbers(log: Segments, limit: int = 10_000, **query: Any) -> list[int]:
+    return [each.number for each in log.search(AuditQuery(**query), limit)]
+
+
+def test_a_search_finds_what_a_look_at_every_entry_finds(tmp_path: Path) -> None:
+    """The clock is put back now and then, and the process starts again."""
+    rng, folder = random.Random(1), DiskFolder(tmp_path / "audit")
+    files = ("b/", "b/f", "b/f2", 'b/d/"\n', "b/d/é", "b2/f")
+    every = rng.sample(range(1, 10_000), 900)
+    written = []
+    for at in range(0, len(every), 300):
+        part = [
+            entry(number, rng.choice(("delete", "change")), rng.choice(files), rng.choice("KL"))
+            for number in sorted(every[at : at + 150]) + sorted(every[at + 150 : at + 300])
+        ]
+        log = Segments(folder, 2 * LIMIT)
+        log.append(part)
+        written += part
+    for _ in range(15):
+        least, most = sorted(rng.sample(range(10_000), 2))
+        file, key, limit = (
+            rng.choice(("", "b/d/", *files)),
+            rng.choice(("", "K")),
+            rng.randint(1, 99),
+        )
+        query = AuditQuery(file, key, least=least, most=most)
+        wanted = sorted((each.number for each in written if query.matches(each)), reverse=True)
+        assert [each.number for each in log.search(query, limit)] == wanted[:limit]
+
+
+def test_a_file_is_found_by_its_name_its_folders_and_the_end_of_its_bucket() -> None:
+    log = Segments(MemoryFolder(), LIMIT)
+    files = ("b/d/f", "b/d/f2", "b/d2/f", "b2/d/f", "b/")
+    log.append(
+        [*(entry(n, file=file) for n, file in enumerate(files, 1)), entry(6, "change", "b/")]
+    )
+    assert numbers(log, file="b/d/f") == [5, 1]
+    assert numbers(log, file="b/d/") == [5, 2, 1]
+    assert numbers(log, file="b/") == [6, 5, 3, 2, 1]
+
+
+def test_the_log_keeps_to_its_room_and_a_flood_pushes_out_only_its_own_kind() -> None:
+    folder = MemoryFolder()
+    log = Segments(folder, LIMIT)
+    log.append([entry(1)])
+    log.append(entry(number, "refusal") for number in range(2, 2000))
+    assert (numbers(log, kinds=("delete",)), list(log.beginnings())) == ([1], ["refusal"])
+    log.append(entry(number) for number in range(2000, 6000))
+    assert LIMIT / 3 < sum(folder.sizes().values()) <= LIMIT * 0.6
+    assert numbers(log, kinds=("delete",)) == list(range(5999, log.beginnings()["delete"] - 1, -1))
+
+
+def test_the_log_stops_growing_on_a_full_disk() -> None:
+    folder = MemoryFolder(free=0)
+    log = Segments(folder, 100 * 1000**2)
+    log.append(entry(number, file="b/" + "f" * 5000) for number in range(1, 700))
+    assert sum(folder.sizes().values()) <= 4 * 1000**2
+    assert numbers(log, 1) == [699]
+
+
+def test_damaged_lines_and_other_files_are_passed_over() -> None:
+    folder = MemoryFolder({"notes.txt": b"x"})
+    Segments(folder, LIMIT).append([entry(1), entry(2)])
+    folder.append("delete-0000000000000001.log", b'\0\xff\n[]\n{"time":"20')
+    log = Segments(folder, LIMIT)
+    log.append([entry(3)])
+    assert numbers(log) == [3, 2, 1]
+
+
+def test_the_pages_have_each_entry_of_each_member_once() -> None:
+    rng = random.Random(2)
+    for _ in range(100):
+        logs = {name: sorted(rng.sample(range(1, 30), rng.randint(0, 20)))[::-1] for name in "abc"}
+        asked, limit, seen = rng.randint(2, 6), rng.randint(1, 9), list[Place]()
+        before: Place | None = (NUMBER_MAX, "")
+        while before is not None:
+            found = {
+                m: [entry(n) for n in log if n <= before[0]][:asked] for m, log in logs.items()
+            }
+            page, before = merge_findings(found, asked, before, limit)
+            assert len(page) <= limit
+            seen += [(each.number, each.node) for each in page]
+        assert seen == sorted(((n, m) for m, log in logs.items() for n in log), reverse=True)
