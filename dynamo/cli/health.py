@@ -26,6 +26,12 @@ MEMBER_ANSWER_S = 2.0
 _STATUSES = {"bad": BAD, "warn": WARN}
 _RANKS = {"bad": 0, "warn": 1}
 
+SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
+"""The state of a node that has a problem with this code."""
+
+_CAUSES = {"node_away": 0, **dict.fromkeys(SLOW_STATES, 1)}
+"""Problems that cause most others, in the order in which they are told."""
+
 
 def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[Json]:
     """Return the problems of a cluster, the worst first. `cluster` has its members.
@@ -60,8 +66,7 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
     for name in sorted(own):
         found += [problem for problem in own[name] if problem["says"] not in said]
         said |= {problem["says"] for problem in own[name]}
-    # The node that is away is the cause of most other problems.
-    return sorted(found, key=lambda p: (_RANKS.get(p["severity"], 2), p["code"] != "node_away"))
+    return sorted(found, key=lambda p: (_RANKS.get(p["severity"], 2), _CAUSES.get(p["code"], 2)))
 
 
 def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:

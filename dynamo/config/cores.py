@@ -17,7 +17,7 @@ def count_cores(root: Path = Path("/")) -> int:
     """
     if sys.platform != "linux":
         return 1
-    cores = min([len(os.sched_getaffinity(0)), *_quotas(root)])
+    cores = min([len(os.sched_getaffinity(0)), *(cores for _, cores in _quotas(root))])
     return max(1, int(cores + 0.499))
 
 
@@ -40,8 +40,13 @@ def find_memory_limit(root: Path = Path("/")) -> int | None:
     return min(limits, default=None)
 
 
-def _quotas(root: Path) -> Iterator[float]:
-    """Yield the limit in cores of each control group that has one."""
+def find_limited_groups(root: Path = Path("/")) -> list[Path]:
+    """Return the folders of the control groups that limit the processor time of this process."""
+    return [folder for folder, _ in _quotas(root)]
+
+
+def _quotas(root: Path) -> Iterator[tuple[Path, float]]:
+    """Yield each control group that has a limit, with that limit in cores."""
     for folder in _group_folders(root, "cpu"):
         for files in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
             # A group without a limit has "max" or -1 for its quota, or lacks the files.
@@ -49,7 +54,7 @@ def _quotas(root: Path) -> Iterator[float]:
                 words = " ".join((folder / name).read_text() for name in files).split()
                 quota, period = map(int, words)
                 if quota > 0:
-                    yield quota / period
+                    yield folder, quota / period
 
 
 def _group_folders(root: Path, controller: str) -> Iterator[Path]:

@@ -59,6 +59,10 @@ class MemberStatus:
     """Start of the process, in seconds since the epoch."""
     disk: DiskSpace | None = None
     traffic: TrafficReport | None = None
+    sync: float | None = None
+    """Seconds that its disk usually needs to make a write durable."""
+    round_trip: float | None = None
+    """Seconds that it needed to answer this node's last question about itself."""
     s3: str | None = None
     """Address for clients that speak S3, None if the member does not serve them."""
     disks: tuple[HostDisk, ...] = ()

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.config import Config
+from dynamo.config.cores import find_limited_groups
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.config.verbatim import note_verbatim
 from dynamo.features.multicore.other_parts import is_missed_by_others
@@ -28,6 +29,7 @@ from dynamo.node.node import Node
 from dynamo.runtime.folder import DiskFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
+from dynamo.runtime.processor_times import read_processor_times
 from dynamo.runtime.worker_threads import Run, run_here
 
 __all__ = ["Node", "makeNode", "open_data_directory", "raise_open_files"]
@@ -66,6 +68,7 @@ def makeNode(
         open_files=open_files,
         pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
+        processor_times=partial(read_processor_times, find_limited_groups()),
         audit_folder=DiskFolder(preparation.config.node.data_dir / "audit"),
     )
     return Node(preparation, env)

@@ -1,1 +1,1 @@
-"""The cluster as operators see it: members, problems, events, metrics and room."""
+"""The cluster as operators see it: members, problems, events, metrics, room and speed."""

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.health import (
+    SLOW_STATES,
     away_since,
     belongs,
     change_text,
@@ -21,12 +22,13 @@ from dynamo.cli.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
 from dynamo.features.deliveries.status_table import print_deliveries
-from dynamo.text.phrases import MISSING, names, number, printable, spoken_count
+from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
 
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""
 
 HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "KEEPS", "VERSION")
+TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
 @click.command()
@@ -37,7 +39,10 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     """Say if the cluster is well, who is in it, and how much room it has.
 
     COPIES counts the files of which a node has a copy. KEEPS counts the writes that it keeps for
-    nodes that are away. A second table has the buckets that are sent to webhooks or mirrors. The
+    nodes that are away. PING is the time in which it answers the node that was asked, SYNC that in
+    which its disk makes a write durable, and P99 that in which it answers 99 of 100 requests.
+
+    A second table has the buckets that are sent to webhooks or mirrors. The
     exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read or
     written, or may be lost.
     """
@@ -57,7 +62,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     click.echo(f"{printable(cluster['cluster'])}: {news}")
     now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
     away = {name: now - since for name, since in away_since(problems).items()}
-    _print_nodes(members, away, everybody or processes, processes)
+    slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
+    _print_nodes(members, away, slow, everybody or processes, processes)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
     sent = client.ask("GET", "/v1/deliveries", accept=(404,))
@@ -77,24 +83,32 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 
 def _print_nodes(
-    members: Sequence[Mapping[str, Any]], away: Mapping[str, float], everybody: bool, in_parts: bool
+    members: Sequence[Mapping[str, Any]],
+    away: Mapping[str, float],
+    slow: Mapping[str, str],
+    everybody: bool,
+    in_parts: bool,
 ) -> None:
-    """Print the table of nodes. `away` has the seconds for which nodes have been away."""
+    """Print the table of nodes. `away` has the seconds for which nodes have been away, and
+    `slow` the states of the slow ones."""
     states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
+    states |= {name: state for name, state in slow.items() if name not in away}
     well = [member for member in members if states[member["name"]] == "well"]
-    hidden = not everybody and (len(well) > ROWS_MAX or len(well) < len(members))
+    # The times of a slow node say little without those of the others.
+    hidden = not everybody and (len(well) > ROWS_MAX or (len(well) < len(members) and not slow))
     has_processes, rows = any("processes" in member for member in members), []
+    times = TIMES if any("round_trip" in member for member in members) else {}
     for member in members:
         if not hidden or states[member["name"]] != "well":
             count = (str(len(processes_of(member))),) * has_processes
-            rows.append(_row(member, states[member["name"]]) + count)
+            rows.append(_row(member, states[member["name"]]) + count + _times(member, times))
         for process in processes_of(member) if in_parts and "processes" in member else ():
             # The zone and the disk are those of the node.
             part = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
-            rows.append((*_row(part, state_of(process)), ""))
+            rows.append((*_row(part, state_of(process)), "", *_times(process, times)))
     if rows:
-        head = HEAD + ("PROCESSES",) * has_processes
-        print_table(head, rows, right="DISK COPIES KEEPS PROCESSES")
+        head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
+        print_table(head, rows, right="DISK COPIES KEEPS PING SYNC P99 PROCESSES")
     if hidden and well:
         verb = "is" if len(well) == 1 else "are"
         print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
@@ -112,6 +126,10 @@ def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
         number(member["hints"]) if member.get("hints") else MISSING,
         member.get("version") or MISSING,
     )
+
+
+def _times(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(latency(member.get(field)) for field in columns.values())
 
 
 def _advise(problem: Mapping[str, Any]) -> None:

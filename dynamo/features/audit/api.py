@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.features.audit.messages import AuditFindings, AuditSearch
+from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.rules import (
     DELETING,
     NUMBER_MAX,
@@ -90,7 +90,7 @@ class AuditApi:
             coordinator.view,
             coordinator.clock,
             AuditSearch(query, asked),
-            AuditFindings,
+            AuditReply,
             PATIENCE_S,
         )
         found = {name: reply.entries for name, reply in replies.items()}

@@ -17,7 +17,7 @@ class AuditSearch(PeerRequest, frozen=True, tag=120):
     limit: int
 
 
-class AuditFindings(PeerReply, frozen=True, tag=120):
+class AuditReply(PeerReply, frozen=True, tag=120):
     """The reply to `AuditSearch`."""
 
     entries: list[AuditEntry]
@@ -27,4 +27,4 @@ class AuditFindings(PeerReply, frozen=True, tag=120):
     """The lowest number that is kept, for each kind that has lost older entries."""
 
 
-MESSAGES = (AuditSearch, AuditFindings)
+MESSAGES = (AuditSearch, AuditReply)

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.config import Config, ConfigError
 from dynamo.errors import StorageFault
-from dynamo.features.audit.messages import AuditFindings, AuditSearch
+from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.requests import entries_of, is_notable
 from dynamo.features.audit.rules import AuditEntry
 from dynamo.features.audit.segments import Segments
@@ -101,14 +101,14 @@ class AuditLog:
             self._timer.cancel()
         return self._writing.run(self._write)
 
-    async def search(self, asked: AuditSearch) -> AuditFindings:
+    async def search(self, asked: AuditSearch) -> AuditReply:
         """Answer the question of a member. Raise `StorageFault` if the log cannot be read."""
         segments = self._segments
         if not segments.limit:
             raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
 
-        def find() -> AuditFindings:
-            return AuditFindings(segments.search(asked.query, asked.limit), segments.beginnings())
+        def find() -> AuditReply:
+            return AuditReply(segments.search(asked.query, asked.limit), segments.beginnings())
 
         await self.flush()
         try:

@@ -16,6 +16,7 @@ from dynamo.kernel.storage.disk.disk import OpenDisk
 from dynamo.runtime.folder import Folder, MemoryFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
+from dynamo.runtime.processor_times import ProcessorTimes
 from dynamo.runtime.worker_threads import Run, run_here
 
 
@@ -46,6 +47,8 @@ class Environment:
 
     spool: Spool | None = None
     """The file in which the bytes of paused uploads wait. Without it they stay in memory."""
+
+    processor_times: Callable[[], ProcessorTimes] = ProcessorTimes
 
     audit_folder: Folder = attrs.field(factory=MemoryFolder)
     """The place for what the seam `Audit` records."""

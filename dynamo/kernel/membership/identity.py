@@ -28,6 +28,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import encode_version
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.traffic import TrafficReport
 
 
@@ -62,6 +63,9 @@ class NodeIdentity:
     disk_health: DiskHealth
     disks: HostDisks
     protocol: ProtocolVersions
+
+    speed: SpeedReport = attrs.field(factory=SpeedReport, init=False)
+    """The speed of this process, if somebody measures it (`dynamo.ops.speed`)."""
 
     _messages: int = 0
 
@@ -160,6 +164,7 @@ class NodeIdentity:
             started=self._started,
             disk=self.disk_health.space_with_pace(),
             traffic=self.traffic(),
+            speed=self.speed,
             s3=str(config.advertise.s3) if config.listen.s3 else "",
             speaks=self.protocol.speaks,
             met=self.protocol.met,

@@ -357,7 +357,7 @@ class PeerTable:
                 member = peer.member
                 if peer.health is PeerHealth.UNREACHABLE:  # To people it "does not answer".
                     member = member.with_liveness(Liveness.SUSPECT)
-                found.append(member_status(member, peer.info, since, layout))
+                found.append(member_status(member, peer.info, since, layout, peer.told_time))
         return found
 
     def infos(self) -> list[NodeInfo]:
@@ -395,9 +395,14 @@ def nearest_to_zero(least: float, most: float) -> float:
 
 
 def member_status(
-    member: MemberRecord, said: NodeInfo | None, seconds_since: float | None, layout: Layout
+    member: MemberRecord,
+    said: NodeInfo | None,
+    seconds_since: float | None,
+    layout: Layout,
+    told_time: tuple[float, float] | None = None,
 ) -> MemberStatus:
-    """Return a member's entry in `/v1/cluster`. `said` is the member's last answer about itself."""
+    """Return a member's entry in `/v1/cluster`. `said` is the member's last answer about itself,
+    and `told_time` that of `PeerState`."""
     running = said if member.is_running else None
     return MemberStatus(
         name=member.name,
@@ -417,6 +422,8 @@ def member_status(
         started=(running.started or None) if running else None,
         disk=running.disk if running else None,
         traffic=running.traffic if running else None,
+        sync=running.speed.sync if running else None,
+        round_trip=round(told_time[1] - told_time[0], 5) if running and told_time else None,
         s3=(said.s3 or None) if said else None,
         disks=said.disks if said else (),
     )

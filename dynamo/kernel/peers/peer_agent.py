@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any
 
 import attrs
@@ -127,6 +128,7 @@ class _Peer:
     """Returns the TLS for a new connection. None without TLS."""
     idle: list[PeerConnection] = attrs.field(factory=list)
     idle_max: int = IDLE_MAX
+    connected_at: float = -inf
 
 
 class PeerConnection(Protocol):
@@ -297,7 +299,19 @@ class PeerAgent:
             self._look = self._reactor.callLater(IDLE_S, self._close_unused)
         dial = _Dial(peer)
         connected: Deferred[Any] = peer.endpoint.connect(dial)
-        return connected.addCallback(lambda _: dial.connection.ask(request))
+
+        def ask(_: object) -> Deferred[IResponse]:
+            peer.connected_at = self._reactor.seconds()
+            return dial.connection.ask(request)
+
+        return connected.addCallback(ask)
+
+    def connected_at(self, address: str) -> float:
+        """Return when a connection to "host:port" was last opened, by the reactor's clock."""
+        times = (
+            peer.connected_at for peer in self._peers.values() if peer.host == address.encode()
+        )
+        return max(times, default=-inf)
 
     def close(self) -> None:
         """Close all idle connections now, and the others after their answers."""

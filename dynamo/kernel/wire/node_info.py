@@ -11,6 +11,7 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.traffic import TrafficReport
 
 
@@ -125,6 +126,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
 
     disks: tuple[HostDisk, ...] = ()
     """The disks of the host, if this is its first member."""
+
+    speed: SpeedReport = SpeedReport()
 
     @property
     def versions(self) -> tuple[int, int]:

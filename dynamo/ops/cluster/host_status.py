@@ -46,6 +46,8 @@ def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
         hints=sum(each.hints for each in processes),
         last_heard=min(_known(each.last_heard for each in processes), default=None),
         started=min(_known(each.started for each in processes), default=None),
+        round_trip=max(_known(each.round_trip for each in processes), default=None),
+        sync=max(_known(each.sync for each in processes), default=None),
         refill=_add_refills(_known(each.refill for each in processes)),
         disk=_add_disks(_known(each.disk for each in processes)),
         traffic=_add_traffic(_known(each.traffic for each in processes)),

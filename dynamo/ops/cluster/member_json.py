@@ -59,6 +59,11 @@ class ProcessJson(msgspec.Struct):
     """Seconds in which 99 of 100 requests were answered."""
 
     failed_last_hour: int | None
+    round_trip: float | None
+    """Seconds that it needed to answer the node that was asked, None for that one."""
+
+    sync: float | None
+    """Seconds that its disk usually needs to make a write durable."""
 
 
 class MemberJson(ProcessJson):

@@ -27,6 +27,9 @@ from dynamo.ops.problems.api import KnownProblems, problems_json
 ROUND_S = 2.0
 """Shortest time in which all members are asked once, in seconds."""
 
+JITTER_S = 0.005
+"""A round trip that changes by less is no news."""
+
 encode = msgspec.json.encode
 
 
@@ -80,7 +83,11 @@ class ClusterWatch:
         news = {member.name: member for member in view.members_after(self._revision)}
         is_ring_new, changed = self._revision < 0, set()
         for name, member in news.items():
-            lasting = attrs.evolve(member, last_heard=None)
+            before = self._members.get(name, member)
+            is_alike = _is_alike(before.round_trip, member.round_trip)
+            lasting = attrs.evolve(
+                member, last_heard=None, round_trip=(before if is_alike else member).round_trip
+            )
             if is_ring_new or self._members.get(name) != lasting:
                 self._members[name] = lasting
                 changed.add(host_of(name))
@@ -117,3 +124,7 @@ class ClusterWatch:
             known = peers.by_name.get(name)
             if known is not None and known.is_running:
                 self.view.handshakes.begin(known)
+
+
+def _is_alike(one: float | None, other: float | None) -> bool:
+    return one is not None and other is not None and abs(one - other) < JITTER_S

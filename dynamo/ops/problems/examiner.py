@@ -30,6 +30,7 @@ from dynamo.ops.problems.rules.snapshot import (
 )
 from dynamo.ops.room.rules import DAY_S, seconds_until_full
 from dynamo.ops.room.store import RoomStore, usable_bytes
+from dynamo.ops.speed.watch import SpeedWatch
 
 LOOK_S = 5.0
 """Seconds from one check to the next."""
@@ -64,6 +65,7 @@ class Examiner:
     ) -> None:
         self._kernel, self._config, self._room = kernel, config, room
         self._asks_for_keys = asks_for_keys
+        self.speed = SpeedWatch(kernel)
         self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
         """The node's certificates that end one day. A derived one for members never does."""
         if certificate is not None:
@@ -96,6 +98,7 @@ class Examiner:
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),
             disk=self.disk_state(),
+            speed=self.speed.report,
             paused=runner.paused,
             change_waits=tuple(self._change_waits()),
             change_needs=tuple(self._view.layouts.missing_members()),
@@ -183,6 +186,9 @@ class Examiner:
                     known.member.address
                 ),
                 is_removed=name in layout.removed,
+                speed=self.speed.report_of(known),
+                round_trip_s=self.speed.round_trip_s(known),
+                takes_connections=self.speed.takes_connections(known),
             )
 
     def _is_tcp_blocked(self, known: PeerState) -> bool:

@@ -84,11 +84,13 @@ class SelfCheck:
 
     def start(self) -> None:
         """Begin to check regularly."""
+        self.examiner.speed.start()
         self._timer = self.clock.callLater(LOOK_S, self._look)
 
     def stop(self) -> None:
         """Check no more."""
         self.room.stop()
+        self.examiner.speed.stop()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
@@ -140,6 +142,7 @@ class SelfCheck:
         """Yield the metrics of the room, of problems, long turns, disk faults and certificates."""
         health, certificates = self.kernel.storage.disk.health, self.examiner.certificates
         yield from self.room.readings()
+        yield from self.examiner.speed.readings()
         found = Counter((problem.code, problem.severity) for problem, _ in self.problems())
         yield Gauge("problems", found, ("code", "severity"))
         turns = {(name,): n for name, n in stalls.watch.counts.items()}
@@ -155,6 +158,7 @@ class SelfCheck:
         self._timer = self.clock.callLater(LOOK_S, self._look)
         self.kernel.cluster.identity.traffic()  # It needs regular readings.
         self.room.look()
+        self.examiner.speed.look()
         self._adopt_pauses()
         self._awaited_processes()  # It notes the end of the start, also if nobody asks.
         self.view.gossip.count_lost_datagrams()

@@ -1,5 +1,6 @@
 // What was deleted in the open folder, in a bucket with versioning, with buttons that bring it back.
 import {html, nothing} from "./vendor/lit-html.js";
+import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {listing, load} from "./file_listing.js";
@@ -56,7 +57,7 @@ function deletedRow(row) {
   const name = shortName(row.name, folder) + (row.isFolder ? "/" : "");
   return html`<li class="row">
     <a class="cut" href=${linkTo(bucket, row.name, !row.isFolder)}><bdi>${name}</bdi></a>
-    <span class="dim">${row.isFolder ? "folder" : day(row.deleted)}</span>
+    <span class="dim cut when">${row.isFolder ? "folder" : day(row.deleted)} ${byAuthor(row.author, false)}</span>
     ${may("write", bucket, row.name) ? html`<button aria-label="Restore ${name}" @click=${() => restore(row)}>Restore</button>` : nothing}
   </li>`;
 }

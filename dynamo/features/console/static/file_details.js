@@ -1,11 +1,12 @@
 // The open file: a look into it, what one can do with it, its properties, and its copies.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ask, errorOf, get, pathOf} from "./api.js";
+import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {opennessOf} from "./bucket_list.js";
 import {copies, followCopies} from "./file_copies.js";
-import {fileHistory, readHistory, wasDeleted} from "./file_history.js";
+import {currentAuthor, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
@@ -134,7 +135,7 @@ function one(file) {
       ${may("write", bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}
     </div>
     ${preview(file)}
-    <p class="dim">${size(file.size)}, changed ${day(file.modified)}</p>`;
+    <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>`;
 }
 
 /** Return all that is known of a file, folded until somebody opens it. */

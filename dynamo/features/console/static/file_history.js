@@ -1,6 +1,7 @@
 // The versions that a bucket with versioning keeps of the open file. Each can be opened and restored.
 import {html, nothing} from "./vendor/lit-html.js";
 import {encodeKey, get, pathOf} from "./api.js";
+import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {nameOnDisk} from "./file_names.js";
@@ -12,19 +13,23 @@ import {may, session} from "./session.js";
 const PAGE = 20;
 
 /** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
-const past = {bucket: "", key: null, versions: [], next: null, shown: null, news: null, isBusy: false};
+const past = {bucket: "", key: null, versions: [], next: null, author: null, shown: null, news: null, isBusy: false};
 
 /** Return true if the newest version of the open file says that it was deleted. */
 export const wasDeleted = () => past.versions[0]?.deleted ?? false;
 
+/** Return who has stored the open file, if that is known. */
+export const currentAuthor = () => past.author;
+
 /** Read the newest versions of a file, or those after the version `after`. */
 export async function readHistory(bucket, key, after = "") {
-  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, shown: null, news: null});
+  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, shown: null, news: null});
   if (key === null || session.client === "nobody") return;
   // The visitor may lack the right to list versions, and a node of an earlier release has no such route.
   const told = await get(`${pathOf(bucket)}/versions/${encodeKey(key)}?limit=${PAGE}&start_after=${after}`).catch(() => null);
-  if (!told || told.versioning === "off" || bucket !== past.bucket || key !== past.key) return;
-  Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
+  if (!told || bucket !== past.bucket || key !== past.key) return;
+  if (!after) past.author = told.versions[0]?.author;
+  if (told.versioning !== "off") Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
   redraw();
 }
 
@@ -53,6 +58,7 @@ function historyRow(version, read, changed) {
       ${isOld && may("write", bucket, key) ? html`<button aria-label="Restore the version of ${when}" ?disabled=${isBusy}
         @click=${() => restore(version, changed)}>Restore</button>` : nothing}
     </div>
+    ${version.author ? html`<span class="dim wrap author">${byAuthor(version.author)}</span>` : nothing}
     ${isShown ? opened(shown, key) : nothing}
   </li>`;
 }

@@ -4,16 +4,22 @@ import {duration} from "./format.js";
 
 const NEARLY_FULL = 0.1;
 /** Kinds of states, those that need somebody first. */
-const RANKS = ["away", "silent", "partial", "full", "restoring", "joining", "leaving", "well"];
+const RANKS = ["away", "silent", "partial", "slow", "full", "restoring", "joining", "leaving", "well"];
 
 /** Return how many processes of a node do not answer. A node with only one lists none. */
 const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
+
+const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk"};
+
+/** Return how a member is slow, or undefined if it is not. */
+const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
 
 /** Return the kind of a member's state, one of `RANKS`. */
 export function kindOf(member) {
   if (member.liveness === "dead" || member.liveness === "left") return "away";
   if (member.liveness === "suspect") return "silent";
   if (missingProcesses(member)) return "partial";
+  if (slownessOf(member)) return "slow";
   if (member.disk && member.disk.free < member.disk.size * NEARLY_FULL) return "full";
   if (member.refill) return "restoring";
   return member.role === "active" ? "well" : member.role;
@@ -30,6 +36,7 @@ const WORDS = {
   },
   silent: () => "does not answer",
   partial: member => `${missingProcesses(member)} of ${member.processes.length} processes away`,
+  slow: slownessOf,
   full: () => "disk nearly full",
   restoring: () => "restores its data",
   joining: () => "joining",

@@ -71,6 +71,8 @@ function facts(member) {
     ["Zone", member.zone],
     ["Places on the ring", total ? `${count(member.partitions)} of ${count(total)}` : count(member.partitions)],
     ["Weight", member.weight],
+    [`Answers ${cluster.node} in`, wait(member.round_trip)],
+    ["Its disk syncs in", wait(member.sync)],
     ["Version", member.version ?? "–"],
     ["Started", time(member.started)],
     ["Address for clients", member.api],
@@ -83,7 +85,7 @@ function facts(member) {
 /** Return the processes of a node that has several. Each owns a part of the node's places. */
 function processes(member) {
   const row = process => html`<tr>
-    <th scope="row"><i class=${`state ${kindOf({...process, disk: null})}`}></i>${process.name.split("/")[1] ?? 1}</th>
+    <th scope="row"><i class=${`state ${kindOf({...process, name: null, disk: null})}`}></i>${process.name.split("/")[1] ?? 1}</th>
     <td>${wordsOf({...process, name: null, disk: null})}</td><td class="number">${count(process.objects)}</td>
     <td class="number wide">${count(process.requests_per_second == null ? null : Math.round(process.requests_per_second))}</td>
     <td class="wide dim">${process.cluster}</td></tr>`;

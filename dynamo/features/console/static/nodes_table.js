@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
-import {count, percent} from "./format.js";
+import {count, percent, wait} from "./format.js";
 import {byNeed, kindOf, wordsOf} from "./member_state.js";
 
 const PAGE = 50;
@@ -22,7 +22,9 @@ export function nodesTable() {
     <div class="card-head"><h2 id="nodes-title">Nodes</h2>${many ? filter() : nothing}</div>
     <table class="nodes">
       <thead><tr><th>Name</th><th class="wide">Zone</th><th>State</th><th>Disk</th>
-        <th class="number wide">Copies</th><th class="number wide">Keeps for others</th><th class="number wide">Requests/s</th></tr></thead>
+        <th class="number" title="The time in which it answers the node that shows this page">Ping</th>
+        <th class="number wide">Copies</th><th class="number wide">Keeps for others</th><th class="number wide">Requests/s</th>
+        <th class="number wide">Slowest 1 %</th></tr></thead>
       <tbody>${all.slice(first, first + page).map(row)}</tbody>
     </table>
     ${all.length > page ? (page === SHORT ? showAll(all.length) : pager(all.length)) : nothing}
@@ -32,12 +34,12 @@ export function nodesTable() {
 const matches = member => !wanted || member.name.includes(wanted) || member.zone === wanted;
 
 function row(member) {
-  const {name, zone, disk, objects, hints, requests_per_second: rate} = member;
+  const {name, zone, disk, objects, hints, requests_per_second: rate, round_trip: ping, p99} = member;
   return html`<tr>
     <th scope="row"><i class=${`state ${kindOf(member)}`}></i><a href=${`#/node/${encodeURIComponent(name)}`}>${name}</a></th>
-    <td class="wide dim">${zone}</td><td>${wordsOf(member)}</td><td>${diskMeter(disk)}</td>
+    <td class="wide dim">${zone}</td><td>${wordsOf(member)}</td><td>${diskMeter(disk)}</td><td class="number">${wait(ping)}</td>
     <td class="number wide">${count(objects)}</td><td class="number wide">${count(hints || null)}</td>
-    <td class="number wide">${count(rate == null ? null : Math.round(rate))}</td>
+    <td class="number wide">${count(rate == null ? null : Math.round(rate))}</td><td class="number wide">${wait(p99)}</td>
   </tr>`;
 }
 

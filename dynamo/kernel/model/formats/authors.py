@@ -29,7 +29,7 @@ _CACHED = 1024
 
 
 class Author(msgspec.Struct, frozen=True):
-    """Who has made a version or a delete marker."""
+    """The client or the rule that has made a version or a delete marker."""
 
     kind: str
     """`key`, `nobody` for a client without one, `lifecycle` for a rule, or `mirror`."""

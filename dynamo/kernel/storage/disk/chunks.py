@@ -43,6 +43,7 @@ from dynamo.kernel.storage.disk.files import (
 )
 from dynamo.kernel.storage.disk.landmarks import Folders
 from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
+from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.runtime.worker_threads import Run
 
 DIGEST_BYTES = 32
@@ -182,6 +183,7 @@ class FileChunks:
             _ChunkDirectory(os.path.join(self._directory, f"{number:02x}")) for number in range(256)
         ]
         self._unclaimed = os.path.join(self._directory, UNCLAIMED)
+        self.syncs = SyncTimes()
         self.is_doubted = False
         self.before_compressing: Callable[[], Deferred[None]] | None = None
         self._compresses = False
@@ -284,7 +286,7 @@ class FileChunks:
         shelf = self._shelves[digest[0]]
         if not _holds(self._path(digest), digest, data):
             self._place(shelf, digest, data)
-        shelf.sync()
+        self.syncs.measure(shelf.sync)
 
     def _place(self, shelf: _ChunkDirectory, digest: bytes, data: bytes) -> None:
         """Write the chunk's file, complete or not at all."""

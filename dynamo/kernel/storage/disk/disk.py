@@ -124,6 +124,9 @@ class LocalDisk:
             self.health.watch("chunks", self._chunk_threads.run),
             reserve_bytes=RESERVE_BYTES,
         )
+        for name, syncs in (("store", self.engine.syncs), ("chunks", self.chunks.syncs)):
+            syncs.seconds = reactor.seconds
+            self.health.syncs[os.path.join(self._where, name)] = syncs
 
     def keep_label(self, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
         """Write the label that `present` returns now, with each check, and at the stop."""
@@ -140,7 +143,7 @@ class LocalDisk:
     def _check_store(self) -> None:
         self.engine.check()
         self.engine.maintain()
-        if self.health.has_fault("store"):
+        if self.health.has_fault("store") or self.engine.syncs.is_doubtful:
             sole_outcome(self.engine.commit([_probe]))
 
     def _space(self) -> DiskSpace:

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.set_aside_data import SetAside
+from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Run
 
@@ -51,6 +52,8 @@ class DiskHealth:
         """A sentence if the store cannot grow although the disk has room."""
         self._restored = 0
         self._restored_at: float | None = None
+        self.syncs: dict[str, SyncTimes] = {}
+        """The times of the syncs in each folder."""
         self.faults: Counter[str] = Counter()
         """The number of faults by part of the disk: store, chunks, check."""
 

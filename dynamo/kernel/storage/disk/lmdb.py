@@ -54,6 +54,7 @@ from dynamo.kernel.storage.disk.lmdb_transaction import (
 )
 from dynamo.kernel.storage.disk.loaded_values import LoadedValues, give_back, page_of
 from dynamo.kernel.storage.disk.reserve import HeldRoom
+from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 
 VIEW_COMMITS_MAX = 4096
@@ -94,6 +95,7 @@ class LmdbEngine:
         self._path = os.fspath(path)
         self._reserve_bytes = reserve_bytes
         self._on_damage = on_damage
+        self.syncs = SyncTimes()
         os.makedirs(self._path, exist_ok=True)
         self._lock = DirectoryLock(self._path)
         file = os.path.join(self._path, DATA_FILE)
@@ -332,7 +334,7 @@ class LmdbEngine:
                 # is too high, which does no harm.
                 self._number = txn.id()
                 ending, txn = txn, None  # A commit that fails has ended the transaction too.
-                ending.commit()
+                self.syncs.measure(ending.commit)
                 self._commits += 1
                 self.last_commit = self._number
             return outcomes

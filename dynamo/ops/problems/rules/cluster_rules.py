@@ -15,6 +15,7 @@ from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.host_rules import look_at_log, process_problems, with_hosts
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
 from dynamo.text.phrases import spoken_count, spoken_names
 
 GONE_FOR_GOOD_S = 3600.0
@@ -44,9 +45,10 @@ _CHECK_SEEDS = Remedy(
 
 def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[Problem]:
     """Return the problems in a snapshot together with those of features, the worst first."""
+    of_speed, seen = explain_by_speed(seen)
     of_processes, seen = list(process_problems(seen)), with_hosts(seen)
     # A closed port comes before what follows from it.
-    found = [*disk_problems(seen), *tcp_problems(seen), *serving_problems(seen)]
+    found = [*disk_problems(seen), *of_speed, *tcp_problems(seen), *serving_problems(seen)]
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
@@ -54,9 +56,9 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
     return sorted(found, key=urgency)
 
 
-def urgency(problem: Problem) -> tuple[int, bool]:
-    """Return the key that sorts the worst problems first."""
-    return _RANKS[problem.severity], not problem.stops
+def urgency(problem: Problem) -> tuple[int, bool, bool]:
+    """Return the key that sorts the worst problems first, and slowness before what it causes."""
+    return _RANKS[problem.severity], problem.code not in CODES, not problem.stops
 
 
 def serving_problems(seen: Snapshot) -> Iterator[Problem]:
@@ -77,6 +79,8 @@ def _not_joined(seen: Snapshot) -> Problem:
     remedy = (_FIX_CONFIGURATION if seen.mismatch else _CHECK_SEEDS,)
     if not seen.mismatch and (seen.unreached_by or any(o.tcp_blocked for o in seen.neighbours)):
         remedy = (Remedy("Let the firewalls pass TCP between the cluster ports of all nodes."),)
+    elif not seen.mismatch and seen.slow:
+        remedy = (speed_up(seen),)
     code, severity = ("configuration_differs", "bad") if seen.mismatch else ("not_joined", "warn")
     return Problem(
         code,
@@ -131,12 +135,17 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
 def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
     """Return what brings the members back that this node cannot use."""
     blocked = {other.name: other.address for other in seen.neighbours if other.tcp_blocked}
-    down = [name for name in seen.silent if name not in blocked]
+    down = [name for name in seen.silent if name not in blocked and name not in seen.slow]
     start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
     ports = spoken_names(blocked.values())
     opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
     lacking = by_host(seen.silent_processes)
-    ways = ((start, down), (opening, blocked), (look_at_log(lacking), lacking))
+    ways = (
+        (speed_up(seen), seen.slow),
+        (start, down),
+        (opening, blocked),
+        (look_at_log(lacking), lacking),
+    )
     return tuple(remedy for remedy, nodes in ways if nodes)
 
 
@@ -155,7 +164,7 @@ def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
         says = f"{other.name} {other.mismatch}."
         means = "The two nodes do not work together."
         yield Problem("neighbour_differs", "warn", other.name, says, means, (_FIX_CONFIGURATION,))
-    if other.away_s:
+    if other.away_s >= AWAY_S or (other.away_s and other.name not in seen.slow):
         yield _away(seen, other)
     if other.refilling:
         yield Problem(

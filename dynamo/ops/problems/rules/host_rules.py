@@ -12,6 +12,7 @@ import attrs
 
 from dynamo.kernel.hosts import by_host, host_of, index_of
 from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.speed_rules import speed_up
 from dynamo.text.phrases import spoken_names
 
 
@@ -66,6 +67,8 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
         if seen.partitions.unreadable:
             harm = "Some files cannot be read meanwhile."
         ports = spoken_names(named[name].address for name in names)
+        opening = f"If the log shows no fault, let the firewalls pass TCP and UDP to {ports}."
+        is_slow = host in seen.slow or seen.name in seen.slow
         yield Problem(
             "process_away",
             "warn",
@@ -73,12 +76,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{host} is up, but {len(names)} of its {count} processes {verb} away "
             f"({noun} {spoken_names(str(index_of(name) + 1) for name in names)}).",
             f"{harm} If a process has ended, {host} starts it again.",
-            (
-                look_at_log([host]),
-                Remedy(
-                    f"If the log shows no fault, let the firewalls pass TCP and UDP to {ports}."
-                ),
-            ),
+            (look_at_log([host]), speed_up(seen) if is_slow else Remedy(opening)),
         )
 
 

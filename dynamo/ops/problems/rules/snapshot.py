@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 from dynamo.kernel.storage.disk.set_aside_data import SetAside
+from dynamo.kernel.wire.speed import SpeedReport
 
 Severity = Literal["note", "warn", "bad"]
 """`bad` means that a file cannot be read or written, or may be lost."""
@@ -123,6 +124,13 @@ class Neighbour:
     is_removed: bool = False
     """True if an operator has begun to remove it."""
 
+    speed: SpeedReport = attrs.field(factory=SpeedReport)
+    round_trip_s: float | None = None
+    """Seconds that it has lately needed to answer this node, at least. None if not known."""
+
+    takes_connections: bool = False
+    """True if it is silent, although it has just taken a new connection. So no port is closed."""
+
     @property
     def is_running(self) -> bool:
         """True if it is believed to be up."""
@@ -219,6 +227,10 @@ class Snapshot:
     partitions: Partitions = attrs.field(factory=Partitions)
     neighbours: tuple[Neighbour, ...] = ()
     disk: DiskState = attrs.field(factory=DiskState)
+    speed: SpeedReport = attrs.field(factory=SpeedReport)
+    slow: tuple[str, ...] = ()
+    """Nodes that are slow, perhaps this one too. `explain_by_speed` finds them."""
+
     paused: tuple[str, ...] = ()
     """Names of paused background tasks."""
 

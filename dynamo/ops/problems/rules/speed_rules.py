@@ -1,0 +1,160 @@
+"""Rules that name a slow node, starved processors and a slow disk.
+
+A slow process misses time-outs, and so do its peers. That looks like a firewall, or like a node
+that is away. So these rules come first, and take what they explain out of the snapshot.
+
+All nodes say the same sentence about a slow one, so that `dynamo doctor` shows it once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from statistics import median
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.wire.speed import SpeedReport
+from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
+from dynamo.text.phrases import latency
+
+CODES = ("processors_starved", "node_slow", "disk_slow")
+
+SLOW_ANSWER_S, UNLIKE_FACTOR = 0.25, 5
+"""A member answers slowly if it needs so long, and so many times as long as the others."""
+
+AWAY_S = 20.0
+"""A slow member that is away for less time has probably not died."""
+
+_EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
+
+
+def explain_by_speed(seen: Snapshot) -> tuple[list[Problem], Snapshot]:
+    """Return the problems of speed, and the snapshot without the signs that they explain.
+
+    `seen` has all members. Each host gets one problem of a kind.
+    """
+    found: dict[tuple[str, str], Problem] = {}
+    for problem in _speed_problems(seen):
+        found.setdefault((problem.code, problem.about), problem)
+    slow = tuple(sorted({about for code, about in found if code != "disk_slow"}))
+    if not slow:
+        return list(found.values()), seen
+
+    def is_explained(name: str) -> bool:
+        return host_of(name) in slow or seen.name in slow
+
+    neighbours = (
+        attrs.evolve(other, tcp_blocked=False, udp_blocked=False)
+        if is_explained(other.name)
+        else other
+        for other in seen.neighbours
+    )
+    unreached_by = tuple(name for name in seen.unreached_by if not is_explained(name))
+    rest = attrs.evolve(seen, slow=slow, neighbours=tuple(neighbours), unreached_by=unreached_by)
+    return list(found.values()), rest
+
+
+def speed_up(seen: Snapshot) -> Remedy:
+    """Return what to do about a problem that follows from the slow nodes."""
+    return Remedy(
+        f"Make {' and '.join(seen.slow[:3])} quick again. This says how.",
+        f"dynamo doctor --node {seen.node}",
+    )
+
+
+def _speed_problems(seen: Snapshot) -> Iterator[Problem]:
+    is_hindered = not seen.joined or any(
+        _has_trouble(seen, other) for other in seen.neighbours if not other.away_s
+    )
+    yield from _reported(seen.name, seen.speed, is_hindered)
+    for other in seen.neighbours:
+        if other.away_s < AWAY_S and other.liveness != "left":
+            yield from _reported(host_of(other.name), other.speed, _has_trouble(seen, other))
+    if not seen.speed.stalls:  # Otherwise this node's own measurements are wrong.
+        yield from _answering_slowly(seen)
+
+
+def _has_trouble(seen: Snapshot, other: Neighbour) -> bool:
+    """Return True if this node and a member miss each other's answers."""
+    return other.tcp_blocked or other.udp_blocked or other.name in seen.unreached_by
+
+
+def _reported(node: str, speed: SpeedReport, has_trouble: bool) -> Iterator[Problem]:
+    """Yield the problems that follow from what a member says about itself."""
+    if speed.is_slow or (speed.stalls and has_trouble):
+        yield _stalling(node, speed)
+    if speed.slow_disk:
+        yield Problem(
+            "disk_slow",
+            "warn",
+            node,
+            f"The disk of {node} with {speed.slow_disk} is slow.",
+            f"It needs {latency(speed.sync)} or more to make a write durable. Writes that need "
+            "this node wait as long. Nothing is lost.",
+            (
+                Remedy(f"See on {node} whether other programs keep the disk busy.", "iostat -x 5"),
+                Remedy(
+                    "If not, it may be failing. Look for its errors.", "journalctl -k -p warning"
+                ),
+            ),
+        )
+
+
+def _stalling(node: str, speed: SpeedReport) -> Problem:
+    means = f"Its work often waits, for {latency(speed.delay)} on average. {_EFFECT}"
+    if speed.stalls == "starved":
+        says = f"{node} is slow, because its processors are overloaded."
+        remedy = Remedy(f"See what else runs on {node}. Stop that, or add processors.", "top")
+        return Problem("processors_starved", "warn", node, says, means, (remedy,))
+    if speed.stalls == "throttled":
+        says = f"{node} is slow, because it uses up its limit of processor time."
+        remedy = Remedy(f"Raise the CPU limit of the container or the service of {node}.")
+        return Problem("processors_starved", "warn", node, says, means, (remedy,))
+    remedy = Remedy(
+        f"See on {node} whether the machine swaps (si, so), waits for a disk (wa) or loses time to "
+        "other virtual machines (st), and whether a program stops the process.",
+        "vmstat 5",
+    )
+    says = f"{node} is slow, because its process stands still again and again."
+    return Problem("node_slow", "warn", node, says, means, (remedy,))
+
+
+def _answering_slowly(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the members that this node finds slow, although they have not said so."""
+    others = [other for other in seen.neighbours if not other.away_s and not other.speed.stalls]
+    trips = {host_of(o.name): o.round_trip_s for o in others if o.round_trip_s is not None}
+    trips.pop(seen.name, None)
+    if len(trips) > 1 and min(trips.values()) >= SLOW_ANSWER_S:
+        yield _far(
+            seen.name, f"All others need {latency(min(trips.values()))} or more to answer it."
+        )
+    for node, seconds in trips.items():
+        if seconds >= SLOW_ANSWER_S:
+            rest = [each for name, each in trips.items() if name != node]
+            if rest and seconds >= UNLIKE_FACTOR * median(rest):
+                yield _far(
+                    node,
+                    f"It needs {latency(seconds)} to answer {seen.name}, "
+                    f"and the others {latency(median(rest))}.",
+                )
+    for other in others:
+        if other.tcp_blocked and other.takes_connections:
+            yield _far(
+                host_of(other.name),
+                f"It takes the connections of {seen.name}, but does not answer in time.",
+            )
+
+
+def _far(node: str, measured: str) -> Problem:
+    return Problem(
+        "node_slow",
+        "warn",
+        node,
+        f"{node} is slow to answer the other nodes.",
+        f"{measured} {_EFFECT}",
+        (
+            Remedy(f"See whether the machine of {node} is overloaded.", "top"),
+            Remedy(f"If not, test the network to {node} for delays and lost packets."),
+        ),
+    )

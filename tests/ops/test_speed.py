@@ -1,0 +1,136 @@
+"""The verdicts on the speed of a process and a disk, and the problems that follow from them."""
+
+from __future__ import annotations
+
+import random
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+from twisted.internet.task import Clock
+
+from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.wire.speed import SpeedReport
+from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem
+from dynamo.ops.speed.rules import Beat, StallMeter, is_sync_slow
+from dynamo.runtime.processor_times import read_processor_times
+from tests.ops.test_problems import WELL, found, neighbour
+
+PAUSED = SpeedReport("paused", True, 0.2)
+STARVING = SpeedReport("starved", False, 1.7)
+
+
+def judge(beats: list[Beat], seconds: float = 40.0, meter: StallMeter | None = None) -> SpeedReport:
+    """Return the verdict after these beats have been repeated for so long."""
+    meter, report = meter or StallMeter(), SpeedReport()
+    for beat in cycle(beats):
+        meter.add(beat)
+        report, seconds = meter.judge(), seconds - beat.elapsed
+        if seconds <= 0:
+            break
+    return report
+
+
+@pytest.mark.parametrize(
+    ("beat", "cause"),
+    [
+        (Beat(0.4, 0.15), "paused"),
+        (Beat(0.28, 0.03, used=0.07), "paused"),
+        (Beat(1.0, 0.75, used=0.05, queued=0.9), "starved"),
+        (Beat(0.27, 0.02, used=0.03, queued=0.24), "starved"),
+        (Beat(0.29, 0.04, used=0.06, throttled=0.22), "throttled"),
+    ],
+)
+def test_a_process_that_loses_time_says_why_until_it_is_over(beat: Beat, cause: str) -> None:
+    meter = StallMeter()
+    report = judge([beat], meter=meter)
+    assert (report.is_slow, report.stalls) == (True, cause)
+    assert judge([Beat(0.25, 0.0)], 30.0, meter) == SpeedReport()
+
+
+@pytest.mark.parametrize(
+    "beats",
+    [
+        [Beat(0.45, 0.2, used=0.45)],  # Its turns are long.
+        [Beat(0.28, 0.03, used=0.09, queued=0.19)],  # Three busy processes share a processor.
+        [Beat(3600.0, 3599.75), *[Beat(0.25, 0.0)] * 200],  # The machine has slept.
+    ],
+)
+def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[Beat]) -> None:
+    meter = StallMeter()
+    for beat in beats * (200 // len(beats) or 1):
+        meter.add(beat)
+        assert not meter.judge().is_slow
+
+
+def test_the_times_of_a_limited_group_are_read(tmp_path: Path) -> None:
+    (tmp_path / "cpu.stat").write_text("nr_throttled 7\nthrottled_usec 1500000\n")
+    assert read_processor_times([tmp_path, tmp_path / "gone"]).throttled == pytest.approx(1.5)
+
+
+def test_a_disk_is_slow_if_most_syncs_are_and_a_burst_does_not_decide() -> None:
+    clock, rng = Clock(), random.Random(1)
+    syncs = SyncTimes(clock.seconds)
+    for number in range(40):
+        syncs.measure(lambda: clock.advance(3.0 if number % 3 else rng.uniform(0.001, 0.01)))  # noqa: B023
+        clock.advance(2)
+    assert (syncs.usual_s or 1) < 0.01
+    for _ in range(12):
+        syncs.measure(lambda: clock.advance(0.3))
+        clock.advance(2)
+    assert (syncs.usual_s, syncs.is_doubtful) == (pytest.approx(0.3), True)
+    clock.advance(60)
+    assert (syncs.usual_s, syncs.is_doubtful) == (None, False)
+    cases = (0.3, []), (0.1, [0.002]), (0.1, [0.03]), (0.1, []), (0.03, [0.001])
+    assert [is_sync_slow(*case) for case in cases] == [True, True, False, False, False]
+
+
+def told(problems: list[Problem]) -> list[tuple[str, str]]:
+    assert "firewall" not in repr(problems)
+    return [(problem.code, problem.about) for problem in problems]
+
+
+def test_all_nodes_say_the_same_of_a_slow_one() -> None:
+    for report in (PAUSED, SpeedReport(sync=0.4, slow_disk="/data/store")):
+        assert neighbour(speed=report) == found(name="n2", neighbours=(), speed=report) != []
+
+
+@pytest.mark.parametrize("sign", [{"tcp_blocked": True}, {"udp_blocked": True}])
+def test_missed_answers_are_blamed_on_the_process_that_stalls(sign: dict[str, Any]) -> None:
+    assert told(neighbour(speed=STARVING)) == []
+    assert told(neighbour(speed=STARVING, **sign)) == [("processors_starved", "n2")]
+    others = tuple(attrs.evolve(other, **sign) for other in WELL.neighbours)
+    assert told(found(speed=STARVING, neighbours=others)) == [("processors_starved", "n1")]
+    assert "firewall" in repr(neighbour(**sign))
+
+
+def test_a_starved_node_that_cannot_join_or_reach_a_quorum_blames_no_firewall() -> None:
+    joining = found(speed=STARVING, joined=False, unreached_by=("n2",))
+    assert told(joining) == [("processors_starved", "n1"), ("not_joined", "n1")]
+    others = tuple(attrs.evolve(other, tcp_blocked=True) for other in WELL.neighbours)
+    alone = found(speed=STARVING, neighbours=others, alive=1, silent=("n2", "n3"))
+    assert told(alone) == [("quorum_lost", "n1"), ("processors_starved", "n1")]
+
+
+def test_a_member_that_takes_connections_has_no_closed_port() -> None:
+    assert told(neighbour(tcp_blocked=True, takes_connections=True)) == [("node_slow", "n2")]
+
+
+def test_a_slow_member_is_not_called_away_in_a_pause_but_when_it_has_died() -> None:
+    short = {"silent": ("n2",), "partitions": Partitions(10, 54)}
+    for away_s, first in ((3.0, "node_slow"), (30.0, "node_away")):
+        gone = Neighbour(name="n2", liveness="dead", away_s=away_s, speed=PAUSED)
+        codes = {code for code, _ in told(found(neighbours=(gone,), **short))}
+        assert codes == {first, "copies_missing"}
+
+
+@pytest.mark.parametrize(
+    ("trips", "slow"),
+    [((0.4, 0.002), ["n2"]), ((0.4, 0.5), ["n1"]), ((0.3, 0.2), []), ((0.1, 0.001), [])],
+)
+def test_a_slow_network_names_the_node_behind_it(trips: tuple[float, ...], slow: list[str]) -> None:
+    pairs = zip(WELL.neighbours, trips, strict=True)
+    others = tuple(attrs.evolve(other, round_trip_s=seconds) for other, seconds in pairs)
+    assert [about for _, about in told(found(neighbours=others))] == slow

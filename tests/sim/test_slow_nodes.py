@@ -1,0 +1,61 @@
+"""Tests that a simulated cluster names a slow node as what it is, and a healthy one never."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.ops.problems.rules.speed_rules import CODES
+from dynamo.sim.shell import Cluster
+
+SETTINGS = {"partitions": 32, "secret": "s"}
+
+
+def slow_nodes(cluster: Cluster, at: str = "n1") -> list[tuple[str, str]]:
+    """Return what `dynamo status` would find about speed."""
+    cluster.ask("/v1/cluster", at=at)
+    problems = cluster.ask("/v1/problems", at=at)["problems"]
+    assert "firewall" not in repr(problems)
+    return [(each["code"], each["about"]) for each in problems if each["code"] in CODES]
+
+
+@pytest.mark.parametrize(
+    "period_s", [0.4, *(pytest.param(s, marks=pytest.mark.long) for s in (0.1, 2.0, 8.0, 20.0))]
+)
+def test_a_node_that_is_paused_three_quarters_of_the_time_is_named(period_s: float) -> None:
+    cluster = Cluster(3, cluster=SETTINGS)
+    for _ in range(round(40 / period_s)):
+        cluster.pause("n3")
+        cluster.run(period_s * 0.75)
+        cluster.resume("n3")
+        cluster.run(period_s * 0.25)
+    assert slow_nodes(cluster) == slow_nodes(cluster, "n3") == [("node_slow", "n3")]
+    cluster.run(40)
+    assert cluster.world.node("n1").self_check.problems() == []
+
+
+def test_a_slow_disk_is_named_with_its_folder() -> None:
+    cluster = Cluster(3, cluster=SETTINGS)
+    node = cluster.world.node("n2")
+    syncs = node.kernel.storage.disk.health.syncs["/data/store"] = SyncTimes(lambda: cluster.time)
+    for _ in range(6):
+        syncs.measure(lambda: cluster.run(0.5))
+        cluster.run(3)
+    assert slow_nodes(cluster) == [("disk_slow", "n2")]
+    members = cluster.ask("/v1/cluster", at="n1")["members"]
+    assert [(m["sync"], bool(m["round_trip"])) for m in members] == [
+        (None, False),
+        (0.5, True),
+        (None, True),
+    ]
+
+
+@pytest.mark.long
+def test_a_healthy_busy_cluster_names_none_in_a_quarter_of_an_hour() -> None:
+    cluster = Cluster(3, cluster=SETTINGS)
+    end = cluster.time + 15 * 60
+    while cluster.time < end:
+        for number in range(10):
+            cluster.put(f"file {number}", b"body")
+        cluster.run(4)
+        assert slow_nodes(cluster) == []
