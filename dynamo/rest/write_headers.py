@@ -29,6 +29,7 @@ from dynamo.kernel.model.formats.metadata import HTTP_MARK
 from dynamo.rest.conditional_requests import refuse_conditional_write
 from dynamo.rest.digests import check_digests, check_signed, title_of
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
+from dynamo.runtime.worker_threads import Run
 
 Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""
@@ -164,13 +165,13 @@ def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
     raise NotOffered(f"{title_of(name)} is not supported here{advice}.")
 
 
-def read_upload(request: Request) -> Upload:
+def read_upload(request: Request, in_thread: Run) -> Upload:
     """Return the body to store, with the type, metadata and digests from the request's headers."""
     fields = request.head.fields
     content_type = read_text(fields.get(b"content-type", b""))
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_header", "The Content-Type is too long.")
-    body = check_digests(request.body, fields)
+    body = check_digests(request.body, fields, in_thread)
     return Upload(body=body, content_type=content_type, meta=read_stored(fields))
 
 

@@ -123,7 +123,7 @@ class FilesApi:
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         refuse_unheeded(request.head.fields, PUT)
-        upload = read_upload(request)
+        upload = read_upload(request, self.coordinator.bodies.in_thread)
         request.foreground = True
         context = await self._context(request, name, path)
         written = await self.coordinator.put(
