@@ -43,6 +43,12 @@ def fill(store: Path, files: int) -> None:
     engine.close()
 
 
+def pause_tasks(node: Process) -> None:
+    """Pause the background work, which goes through the whole store after a start."""
+    for task in json.loads(node.require("GET", "/v1/background"))["tasks"]:
+        node.require("POST", f"/v1/background/{task['name']}/pause")
+
+
 def time_pages(node: Process) -> float:
     """Return the median of the seconds that a page takes."""
     times = []
@@ -73,10 +79,14 @@ def main() -> None:
                     node.start()
                 for node in nodes:
                     node.wait(f"{OBJECTS}?delimiter=/&r=3", [200])
-                rows.append((f"{files:,}", f"{time_pages(nodes[0]) * 1000:.1f}"))
+                    pause_tasks(node)
+                before = sum(node.cpu() for node in nodes)
+                wall = time_pages(nodes[0])
+                cpu = (sum(node.cpu() for node in nodes) - before) / PAGES
+                rows.append((f"{files:,}", f"{wall * 1000:.1f}", f"{cpu * 1000:.1f}"))
         finally:
             stop_all(nodes)
-    publish(format_table(("Files", "A page of folders, ms"), rows), options.page, "folders")
+    publish(format_table(("Files", "Wall, ms", "CPU, ms"), rows), options.page, "folders")
 
 
 if __name__ == "__main__":
