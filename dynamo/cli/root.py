@@ -14,7 +14,7 @@ from dynamo.client.verb_names import no_such_verb
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
-    "Second site": ("mirror", "remote"),
+    "Copies elsewhere": ("backup", "mirror", "remote"),
     "Access": ("login", "key"),
     "Nodes": ("init", "start", "invite", "expand", "ring", "wait", "unit", "demo"),
     "Shell": ("completion",),
@@ -25,6 +25,7 @@ SETUP = ("init", "start", "invite", "expand", "unit", "demo")
 MODULES = {
     **{name: f"dynamo.cli.setup.{name}" for name in SETUP},
     "audit": "dynamo.features.audit.verb",
+    "backup": "dynamo.features.backup.verbs.backup",
     "connect": "dynamo.features.s3.verbs.connect",
     "key": "dynamo.features.access.verbs.key",
     "link": "dynamo.features.access.verbs.link",

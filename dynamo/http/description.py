@@ -24,7 +24,16 @@ from dynamo.errors import DynamoError
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 Tag = Literal[
-    "Forms", "Buckets", "Files", "Versions", "Changes", "Mirrors", "Keys", "Cluster", "Node"
+    "Forms",
+    "Buckets",
+    "Files",
+    "Versions",
+    "Changes",
+    "Mirrors",
+    "Backups",
+    "Keys",
+    "Cluster",
+    "Node",
 ]
 
 Named = Mapping[str, Any]

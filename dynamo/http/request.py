@@ -182,8 +182,10 @@ class Request(WebRequest):
 
     def is_private(self) -> bool:
         """Return True if nobody on the network can read this connection."""
-        if self.isSecure():
-            return True
+        return self.isSecure() or self.is_local()
+
+    def is_local(self) -> bool:
+        """Return True if the client is on this machine."""
         host = getattr(self.client, "host", "")
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 

@@ -18,6 +18,8 @@ from dynamo.features.access.service import AccessControl
 from dynamo.features.access.setup import tell_cluster
 from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
+from dynamo.features.backup.api import BackupApi
+from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.old_proposals import OldProposals
@@ -143,6 +145,10 @@ class Features:
         yield MirrorsApi(self.mirrors).app
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
+        catalog = ClusterCatalog(
+            coordinator, self.encryption.sealing, self.changes, config.cluster.name
+        )
+        yield BackupApi(catalog).app
         yield SettingsApi(coordinator).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app

@@ -79,6 +79,8 @@ class _Outcome:
     pause_s: float
     """The time after which a reader that waits asks again, unless a member wakes it before."""
 
+    is_complete: bool = False
+
 
 @attrs.define(eq=False)
 class FeedReader:
@@ -130,7 +132,8 @@ class FeedReader:
                         break
             found = await self.coordinator.find_bucket(bucket)
         text = encode_position(outcome.position, scope)
-        return ChangePage(outcome.changes, text, outcome.has_more, outcome.position.since_ms)
+        since_ms = outcome.position.since_ms
+        return ChangePage(outcome.changes, text, outcome.has_more, since_ms, outcome.is_complete)
 
     async def _listen(self, name: str) -> Bucket:
         """Return a bucket, when its members know that a reader may come back within `keep_ms`."""
@@ -218,7 +221,8 @@ class FeedReader:
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
         if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
             pause_s = RETRY_S
-        outcome = _Outcome(_changes_of(page, bucket, first, asked_ms), behind, has_more, pause_s)
+        changes = _changes_of(page, bucket, first, asked_ms)
+        outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)
         if looker.why_held and len(outcome.changes) < limit:
             outcome = await self._read_ahead(looker, outcome, limit - len(outcome.changes))
         if page.is_held_up and not (page.has_moved or outcome.has_more):

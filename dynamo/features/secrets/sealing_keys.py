@@ -67,12 +67,22 @@ class SealingKeys:
                 await self.buckets.make(SEALING, content, change=False)
         return self.all()[0]
 
+    async def adopt(self, key: bytes) -> None:
+        """Add a key of another cluster, which then opens what that has encrypted.
+
+        The cluster goes on to encrypt with a key of its own. Raises `QuorumNotMet`.
+        """
+        await self.make()
+        if key not in self.all():
+            name = f"{SEALING}/{self.random_bytes(ID_BYTES).hex()}"
+            await self.buckets.make(name, BucketProperties(entry=self._wrap(key)), change=False)
+
     def all(self) -> list[bytes]:
         """Return all keys, the one to encrypt with first.
 
         Raise `NotReady` if there is none, or if this node cannot decrypt one.
         """
-        found = [self._unwrap(self._stored[name]) for name in sorted(self._stored)]
+        found = [self.unwrap(self._stored[name]) for name in sorted(self._stored)]
         if not found:
             raise NotReady("This node does not know the key under which secrets are encrypted yet.")
         return found
@@ -92,7 +102,8 @@ class SealingKeys:
     def _wrap(self, key: bytes) -> bytes:
         return wrap(key, self._present_secret(), self.random_bytes(NONCE_BYTES))
 
-    def _unwrap(self, stored: bytes) -> bytes:
+    def unwrap(self, stored: bytes) -> bytes:
+        """Return the key in an entry. Raise `NotReady` if this node cannot decrypt it."""
         key = self._known.get(stored)
         if key is None:
             found = unwrap(stored, self.cluster_secrets)

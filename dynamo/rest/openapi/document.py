@@ -44,6 +44,7 @@ TAGS: dict[Tag, str] = {
     "Versions": "Old versions and deleted files, in buckets with versioning.",
     "Changes": "The feed of a bucket, and the state of its webhooks and mirrors.",
     "Mirrors": "Copies of a bucket in another store.",
+    "Backups": "The requests of `dynamo backup`. Their bodies are for that command alone.",
     "Keys": "Access keys, their rights, and links that need no key.",
     "Cluster": "Members, the ring, room and problems.",
     "Node": "Health, metrics and background work of the node that answers.",

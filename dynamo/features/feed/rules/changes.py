@@ -77,6 +77,9 @@ class ChangePage(msgspec.Struct, frozen=True):
     since_ms: int
     """The time from which on changes may still be unread, in milliseconds since the epoch."""
 
+    is_complete: bool = False
+    """True if all members have answered, and all their logs are read to the end."""
+
 
 class Feed(Protocol):
     """The feeds of all buckets, as `dynamo.features.feed.reading` implements them."""

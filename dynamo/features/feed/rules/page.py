@@ -263,6 +263,11 @@ class PageWork:
         """True if a member or the pass waits at a file."""
         return bool(self._unread)
 
+    @property
+    def is_complete(self) -> bool:
+        """True if the page has done all entries of all members."""
+        return self._has_all_entries and not (self._unread or self._steps)
+
     def place_ahead(self, behind: Position) -> Position:
         """Return where the logs that wait are read ahead. `behind` is the result of `finish`."""
         read = {

@@ -29,7 +29,13 @@ from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import PeerReply
-from dynamo.kernel.wire.peer_messages import BucketForward, BucketMerge, BucketRead, BucketsReply
+from dynamo.kernel.wire.peer_messages import (
+    BucketForward,
+    BucketList,
+    BucketMerge,
+    BucketRead,
+    BucketsReply,
+)
 
 NAMESPACE = b"buckets!"
 """The bucket id under which the names of buckets themselves are placed on the ring."""
@@ -100,6 +106,33 @@ class BucketRegister:
             if found.generation == latest.generation and INTENT in dict(found.changes):
                 return latest.intend(dict(found.changes)[INTENT])
         return latest
+
+    async def list_latest(self, until: float) -> list[Bucket]:
+        """Return the latest state of every name that most members know, sorted by name.
+
+        Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        """
+        states, poll, quorums = dict[str, Bucket](), _Poll(self.clock), self._quorums()
+
+        async def read(node: str) -> PeerReply:
+            after = ""
+            while True:
+                reply = await self.view.replica(node).call(BucketList(after))
+                assert isinstance(reply, BucketsReply)
+                for state in reply.buckets:
+                    states[state.name] = state.merge(states.get(state.name, state))
+                if reply.done or quorums.is_met({*poll.answers}):
+                    return reply
+                after = reply.buckets[-1].name
+
+        for node in self._members(""):
+            if node == self.view.name or not self._is_gone(node):
+                poll.ask(node, Deferred.fromCoroutine(read(node)))
+        await poll.wait(max(until - self._now(), 0.0), lambda: quorums.is_met({*poll.answers}))
+        if not quorums.is_met({*poll.answers}):
+            answered = quorums.shortfall({*poll.answers})
+            raise QuorumNotMet("list of all buckets", *answered, poll.missing_answers())
+        return [states[name] for name in sorted(states)]
 
     async def spread(self, bucket: Bucket, until: float) -> Bucket:
         """Tell most members a state that changes nothing for clients. Return it merged with theirs.

@@ -1,0 +1,191 @@
+"""The routes that `dynamo backup` calls (`dynamo.features.backup.rules.exchange`)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import TypeVar, cast
+
+import attrs
+import msgspec
+
+from dynamo.errors import AccessDenied, BadRequest, MissingChunks, NoSuchBucket, Refused, TooLarge
+from dynamo.features.backup.catalog import ClusterCatalog
+from dynamo.features.backup.reading import CONTENT_MISSING, BackupSource
+from dynamo.features.backup.rules import exchange
+from dynamo.features.backup.writing import BodySection, RestoreTarget
+from dynamo.features.feed.rules.changes import PositionExpired
+from dynamo.http.description import Returned, RouteDescription, describe
+from dynamo.http.errors import Answer
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.names import check_key
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+T = TypeVar("T")
+
+_BYTES = {exchange.MEDIA_TYPE: bytes}
+_HEADERS = [(b"Content-Type", exchange.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
+_ANSWERS = {200: Returned(_BYTES, "The result, for `dynamo backup`.")}
+_CHANGES = (exchange.EntriesToRestore, exchange.BucketToRestore, exchange.BucketToFinish)
+"""The requests that are about more than files."""
+
+
+def _described(*errors: type[PositionExpired] | Refused) -> RouteDescription:
+    return describe("Backups", body=_BYTES, answers=_ANSWERS, errors=(NoSuchBucket, *errors))
+
+
+@attrs.define(eq=False)
+class BackupApi:
+    """The routes for backups and restores. Each request may be repeated, on any node."""
+
+    catalog: ClusterCatalog
+
+    app = ApiRoutes()
+
+    @app.route("/v1/backup/catalog", methods=["GET"])
+    @describe("Backups", answers=_ANSWERS)
+    async def read_catalog(self, request: Request) -> Answer:
+        """Read all buckets, settings, keys and rights, with their secrets."""
+        read_query(request, NO_PARAMETERS)
+        request.audit_note = AuditNote(is_change=True)
+        catalog = await self.catalog.read()
+        if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
+            raise AccessDenied(
+                "access_denied",
+                "This node asks for no admin token, so it gives the cluster's keys only to clients "
+                "on its own machine. Run the command there, or set `access: keys`.",
+            )
+        return _answer(catalog)
+
+    @app.route("/v1/backup/changes", methods=["POST"])
+    @_described(PositionExpired)
+    async def list_changed_files(self, request: Request) -> Answer:
+        """Name the files that have changed in any way."""
+        wanted = await _read(request, exchange.ChangesWanted)
+        bucket = await self.catalog.find(wanted)
+        page = await self.catalog.feed.read(bucket.name, wanted.position or None, with_minor=True)
+        keys = [change.key for change in page.changes]
+        return _answer(exchange.ChangedFiles(keys, page.next, page.has_more, page.is_complete))
+
+    @app.route("/v1/backup/listing", methods=["POST"])
+    @_described()
+    async def list_records(self, request: Request) -> Answer:
+        """List files with all their versions and siblings."""
+        wanted = await _read(request, exchange.ListingWanted)
+        source = await self._source(wanted)
+        return _answer(await source.list_records(wanted.after, wanted.until))
+
+    @app.route("/v1/backup/records", methods=["POST"])
+    @_described()
+    async def read_records(self, request: Request) -> Answer:
+        """Read small files, and the names of the chunks of large ones."""
+        wanted = await _read(request, exchange.RecordsWanted)
+        for name in wanted.names:
+            _check_name(*name)
+        source = await self._source(wanted)
+        return _answer(await source.read_records(wanted.names))
+
+    @app.route("/v1/backup/content", methods=["POST"])
+    @_described(Refused("replaced", "The version is gone."), Refused("missing", CONTENT_MISSING))
+    async def read_content(self, request: Request) -> None:
+        """Read bytes of a large file as they are stored."""
+        wanted = await _read(request, exchange.ContentWanted)
+        _check_name(wanted.key, wanted.version_id)
+        source = await self._source(wanted)
+        length = (b"Content-Length", b"%d" % (wanted.stop - wanted.start))
+        try:
+            async with aclosing(
+                cast("AsyncGenerator[bytes]", await source.stream(wanted))
+            ) as pieces:
+                async for piece in pieces:
+                    if not request.startedWriting:
+                        request.begin(200, [*_HEADERS, length])
+                    await request.send(piece)
+        except MissingChunks:
+            raise Refused("missing", CONTENT_MISSING) from None
+
+    @app.route("/v1/backup/entries", methods=["POST"])
+    @_described()
+    async def restore_entries(self, request: Request) -> Answer:
+        """Add access keys, rights and remotes that the cluster never had."""
+        wanted = await _read(request, exchange.EntriesToRestore)
+        self.catalog.require_restores()
+        return _answer(await self.catalog.restore_entries(wanted))
+
+    @app.route("/v1/backup/buckets", methods=["POST"])
+    @_described(Refused("other_bucket", "The cluster has another bucket of this name."))
+    async def begin_bucket(self, request: Request) -> Answer:
+        """Make a bucket as a backup has it."""
+        wanted = await _read(request, exchange.BucketToRestore)
+        self.catalog.require_restores()
+        return _answer(await self.catalog.begin_bucket(wanted))
+
+    @app.route("/v1/backup/files", methods=["POST"])
+    @_described()
+    async def restore_records(self, request: Request) -> Answer:
+        """Store files under their old times and version ids."""
+        wanted = await _read(request, exchange.RecordsToRestore)
+        for record in wanted.records:
+            _check_name(record.key, record.version_id)
+        target, overwrites = await self._target(wanted), wanted.overwrites
+        return _answer(await target.restore(wanted.records, request.body, overwrites=overwrites))
+
+    @app.route("/v1/backup/uploads", methods=["POST"])
+    @_described()
+    async def find_upload(self, request: Request) -> Answer:
+        """Begin to restore a very large file, or find out how far that is."""
+        wanted = await _read(request, exchange.UploadWanted)
+        check_key(wanted.key)
+        target = await self._target(wanted)
+        return _answer(await target.find_upload(wanted))
+
+    @app.route("/v1/backup/segments", methods=["POST"])
+    @_described()
+    async def store_segment(self, request: Request) -> Answer:
+        """Store a segment of a very large file."""
+        wanted = await _read(request, exchange.SegmentToStore)
+        check_key(wanted.key)
+        target = await self._target(wanted)
+        await target.store_segment(wanted, request.body)
+        return _answer(None)
+
+    @app.route("/v1/backup/finish", methods=["POST"])
+    @_described()
+    async def finish_bucket(self, request: Request) -> Answer:
+        """Give a restored bucket its lifecycle rules, webhooks and mirrors."""
+        await self.catalog.finish_bucket(await _read(request, exchange.BucketToFinish))
+        return _answer(None)
+
+    async def _source(self, wanted: exchange.OfBucket) -> BackupSource:
+        return BackupSource(self.catalog.coordinator, await self.catalog.find(wanted))
+
+    async def _target(self, wanted: exchange.OfBucket) -> RestoreTarget:
+        self.catalog.require_restores()
+        return RestoreTarget(self.catalog.coordinator, await self.catalog.find(wanted))
+
+
+async def _read(request: Request, kind: type[T]) -> T:
+    """Return the struct at the beginning of a body."""
+    read_query(request, NO_PARAMETERS)
+    request.audit_note = AuditNote(is_change=kind in _CHANGES)
+    size = int.from_bytes(await request.body.read(exchange.LENGTH_BYTES))
+    if size > exchange.STRUCT_BYTES_MAX:
+        raise TooLarge("request", exchange.STRUCT_BYTES_MAX)
+    data = await BodySection(request.body, size).read(size)
+    request.access.confirm()
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise BadRequest("bad_body", f"This is no request of `dynamo backup`: {error}.") from None
+
+
+def _check_name(key: str, version_id: str) -> None:
+    check_key(key)
+    if not is_id(version_id):
+        raise BadRequest("bad_body", f"{version_id[:60]!r} is no id of a version.")
+
+
+def _answer(value: object) -> Answer:
+    return Answer(200, list(_HEADERS), msgspec.msgpack.encode(value))

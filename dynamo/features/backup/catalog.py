@@ -1,0 +1,230 @@
+"""Buckets, keys and rights, out of a cluster and into it.
+
+Documents and entries are taken as they are, so those of a new feature need no code here. Only what
+names a bucket's id or a position in its feed is made anew.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+
+import attrs
+import msgspec
+from msgspec.structs import fields, replace
+
+from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, NotOffered, Refused
+from dynamo.features.access.rules.entries import FIRST, key_entry_name, right_of
+from dynamo.features.backup.rules.exchange import (
+    BucketToFinish,
+    BucketToRestore,
+    EntriesToRestore,
+    OfBucket,
+    Outcome,
+)
+from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
+from dynamo.features.backup.rules.saved import (
+    Catalog,
+    SavedBucket,
+    SavedEntry,
+    load_documents,
+    save_documents,
+    save_fields,
+    with_fields,
+)
+from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.rules.listening import LISTENED, NOTIFICATION, REPLICATION
+from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
+from dynamo.features.secrets.rules import SEALING_KEY_BYTES
+from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
+from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
+from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_MARK, Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
+from dynamo.kernel.model.names import check_bucket
+from dynamo.kernel.wire.protocol import TWIN_TRIES
+
+LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, ENTRY_MARK + "secret")
+"""The beginnings of the names of entries that belong to one cluster. No backup has them."""
+
+_LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED)
+_PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
+
+
+@attrs.frozen
+class ClusterCatalog:
+    """Reads the table of buckets for a backup, and adds to it for a restore."""
+
+    coordinator: Coordinator
+    sealing: SealingKeys
+    feed: Feed
+    cluster: str
+
+    async def read(self) -> Catalog:
+        """Return all that most members know. Raises `QuorumNotMet`."""
+        coordinator = self.coordinator
+        coordinator.replicas.require_joined()
+        states = await coordinator.buckets.register.list_latest(self._deadline())
+        buckets = [state for state in states if state.is_there and not state.is_entry]
+        live = [state for state in states if state.is_there and state.is_entry]
+        entries, totals = _sort_entries(live), await coordinator.totals.of(buckets)
+        saved = []
+        for bucket in buckets:
+            each = replace(_save_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ())))
+            if (total := totals.get(bucket.name)) is not None:
+                versions = total.versions if isinstance(total, VersionedTotal) else total.objects
+                each = replace(each, versions=versions, size=total.bytes)
+            saved.append(each)
+        for state in states:  # A later bucket in another cluster could get one of these ids.
+            for generation in range(1, 0 if state.is_entry else state.generations_gone + 1):
+                entries.pop(Bucket(state.name, generation).bucket_id, None)
+        contents = {state.name: state.properties.entry for state in live}
+        sealing = [self.sealing.unwrap(v) for n, v in contents.items() if n.startswith(SEALING)]
+        layout = coordinator.view.layout
+        return Catalog(
+            cluster=self.cluster,
+            births=(layout.birth, *layout.former_births),
+            now_ms=coordinator.wall_ms(),
+            buckets=tuple(saved),
+            entries=tuple(entry for some in entries.values() for entry in some),
+            first_key=contents.get(FIRST, b"").decode(),
+            sealing_keys=tuple(dict.fromkeys(sealing)),
+        )
+
+    async def find(self, wanted: OfBucket) -> Bucket:
+        """Return a bucket. Raise `NoSuchBucket` also if its name has another one by now."""
+        bucket = await self.coordinator.find_bucket(check_bucket(wanted.bucket))
+        if bucket.bucket_id != wanted.bucket_id:
+            raise NoSuchBucket(wanted.bucket)
+        return bucket
+
+    async def _latest(self, name: str) -> Bucket:
+        return await self.coordinator.buckets.register.latest(name, self._deadline())
+
+    def _deadline(self) -> float:
+        return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
+
+    def require_restores(self) -> None:
+        """Raise an error unless this node has joined, and all members can keep what is restored."""
+        self.coordinator.replicas.require_joined()
+        if older := self.coordinator.view.protocol.members_before(TWIN_TRIES):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"A restore needs release 0.4 or later on all nodes. Upgrade {hosts}.")
+
+    async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
+        """Add sealing keys and entries. One that the cluster has, or has deleted, stays so."""
+        for key in wanted.sealing_keys:
+            if len(key) != SEALING_KEY_BYTES:
+                raise BadRequest("bad_body", "This is no key of a cluster.")
+            await self.sealing.adopt(key)
+        bucket = None if wanted.of is None else await self.find(wanted.of)
+        return [await self._restore_entry(entry, bucket) for entry in wanted.entries]
+
+    async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
+        name, content, buckets = entry.name, entry.content, self.coordinator.buckets
+        if not name.startswith(ENTRY_MARK) or name.startswith(LOCAL_ENTRIES):
+            raise BadRequest("bad_body", f"No backup has an entry named {name[:60]!r}.")
+        remote = _decode_remote(content) if name.startswith(REMOTE_MARK) else None
+        if (right := right_of(name)) is not None:
+            if not (await self._latest(key_entry_name(right.key_id))).is_there:
+                return "differs"  # A key that gets this id later must not get the right with it.
+            if bucket is not None:
+                name = replace(right, bucket_id=bucket.bucket_id).entry_name
+        elif remote is not None and bucket is not None:
+            content = msgspec.msgpack.encode(replace(remote, bucket_id=bucket.bucket_id))
+        known = await self._latest(name)
+        if known.is_there and known.properties.entry == content:
+            return "same"
+        # The remote of a bucket that was deleted serves nobody, and gives way.
+        gives_way = remote is not None and bucket is not None and not self._has_bucket(known)
+        if known.generation and not gives_way:
+            return "differs"
+        with suppress(BucketExists):
+            await buckets.make(name, BucketProperties(entry=content), change=gives_way)
+            return "restored"
+        return "differs"
+
+    def _has_bucket(self, entry: Bucket) -> bool:
+        """Return True if an entry exists, and does not belong to a deleted bucket."""
+        return entry.is_there and _bucket_id_of(entry) not in self.coordinator.buckets.table.gone
+
+    async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
+        """Make a bucket as it was, unless it is there. Refuse if its name has another one."""
+        saved, buckets = wanted.saved, self.coordinator.buckets
+        known = await self._latest(check_bucket(saved.name))
+        if known.is_there and known.created_ms == saved.created_ms:
+            return _save_bucket(known)
+        documents = [each for each in saved.documents if each[0] not in ACTIVE + _LOCAL_DOCUMENTS]
+        properties = replace(
+            with_fields(BucketProperties(), saved.properties),
+            documents=load_documents((*documents, (RESTORING, 0, "true"))),
+            entry=b"",
+        )
+        if known.is_there:
+            refusal = Refused("other_bucket", "The cluster has another bucket of this name.")
+            if not wanted.replaces_empty:
+                raise refusal
+            await self.coordinator.delete_empty_bucket(saved.name, refusal)
+        made = await buckets.make(saved.name, properties, change=False, created_ms=saved.created_ms)
+        return _save_bucket(made.bucket)
+
+    async def finish_bucket(self, wanted: BucketToFinish) -> None:
+        """End the restore of a bucket. Its webhooks and mirrors begin now, as new ones do."""
+        bucket, now_ms = await self.find(wanted), self.coordinator.wall_ms()
+        texts = {name: text for name, text in wanted.documents.items() if name in ACTIVE}
+        try:
+            rules = Notification.decode(texts.get(NOTIFICATION, "")).rules
+            mirrors = msgspec.json.decode(texts.get(REPLICATION) or "[]", type=list[MirrorRule])
+        except msgspec.MsgspecError as error:
+            raise BadRequest("bad_body", f"A document is not valid: {error}.") from None
+        if rules:
+            position = (await self.feed.read(bucket.name, None)).next
+            start = WebhookStart(self.coordinator.replicas.rng.randbytes(4).hex(), position, now_ms)
+            texts[NOTIFICATION] = Notification().with_rules(rules, start).encode()
+        if mirrors:
+            # A decision to overwrite copies was about the old cluster.
+            anew = [replace(each, site="", decision=None, decided_ms=0) for each in mirrors]
+            texts |= replace_mirrors(BucketProperties(), anew, now_ms)
+
+        def edit(present: BucketProperties) -> Mapping[str, str]:
+            if not present.document(RESTORING):
+                return {}
+            return {RESTORING: "", **{n: t for n, t in texts.items() if not present.document(n)}}
+
+        await self.coordinator.change_documents(bucket.name, edit)
+
+
+def _save_bucket(bucket: Bucket) -> SavedBucket:
+    return SavedBucket(
+        bucket.name,
+        bucket.bucket_id,
+        bucket.created_ms,
+        save_fields(bucket.properties, _PROPERTIES),
+        save_documents(bucket.properties.documents, _LOCAL_DOCUMENTS),
+    )
+
+
+def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
+    """Return the entries to save by the id of their bucket. Those without one come first."""
+    found = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
+    for entry in entries:
+        if not entry.name.startswith(LOCAL_ENTRIES):
+            found[_bucket_id_of(entry)].append(SavedEntry(entry.name, entry.properties.entry))
+    return found
+
+
+def _bucket_id_of(entry: Bucket) -> bytes:
+    if entry.name.startswith(REMOTE_MARK):
+        remote = _decode_remote(entry.properties.entry)
+        return remote.bucket_id if remote.only_for else b""
+    return bucket_id_of_right(entry.name) or b""
+
+
+def _decode_remote(content: bytes) -> Remote:
+    try:
+        return msgspec.msgpack.decode(content, type=Remote)
+    except msgspec.MsgspecError as error:
+        raise BadRequest("bad_body", f"A remote is not valid: {error}.") from None

@@ -1,0 +1,118 @@
+"""The records of a bucket and their contents, as a backup reads them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, MissingChunks, Refused
+from dynamo.features.backup.rules.exchange import ContentWanted, ListedRecords
+from dynamo.features.backup.rules.saved import (
+    SavedRecord,
+    SavedVersion,
+    StoredPiece,
+    describe_version,
+)
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
+from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.model.record import UNREADABLE, Version
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.wire.peer_messages import Scan
+from dynamo.runtime.outcomes import results_in_batches
+
+LISTED_MAX = 1000
+"""Records and siblings that one listing looks at, also deleted ones."""
+
+CONTENT_MISSING = "No node that answers has all of its content."
+
+
+def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
+    """Return options by which only owners count: as many as the bucket asks for, or a majority."""
+    quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
+    most = majority(quorum.n)
+    return RequestOptions(
+        quorum="strict",
+        r=None if quorum.r >= most else "quorum",
+        w=None if quorum.w >= most else "quorum",
+    )
+
+
+@attrs.frozen
+class BackupSource:
+    """Reads one bucket for a backup."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+
+    async def list_records(self, after: str, until: str | None) -> ListedRecords:
+        """Return the next records of files. Unfinished uploads are none. Raises `QuorumNotMet`."""
+
+        async def collect(merge: MergedScan) -> ListedRecords:
+            records, seen = list[SavedRecord](), 0
+            while (found := await merge.next()) is not None:
+                name, record = found[0].decode(), found[1]
+                if until is not None and name > until:
+                    break
+                key, version_id = name.partition("\0")[0], version_id_of(name)
+                if key and version_id:
+                    if record is UNREADABLE:
+                        why = "Too few nodes can read it."
+                        records.append(SavedRecord(key, version_id, problem=why))
+                    elif live := record.siblings():
+                        described = tuple([describe_version(version) for version in live])
+                        records.append(SavedRecord(key, version_id, described))
+                seen += len(record.versions) or 1
+                if seen >= LISTED_MAX:
+                    return ListedRecords(records, name)
+            return ListedRecords(records, None)
+
+        replicas, options = self.coordinator.replicas, safe_options(self.coordinator, self.bucket)
+        quorum = replicas.quorum_for(self.bucket, options, "listing")
+        first = Scan(self.bucket.bucket_id, after.encode(), b"", LISTED_MAX, quorum.strict)
+        with replicas.in_flight.work():
+            return await replicas.scanner.scan(quorum, first, collect)
+
+    async def read_records(self, names: list[tuple[str, str]]) -> list[SavedRecord]:
+        """Return the present state of records, with small contents and the names of chunks."""
+        options = safe_options(self.coordinator, self.bucket)
+        return await results_in_batches(self._read(*name, options) for name in names)
+
+    async def _read(self, key: str, version_id: str, options: RequestOptions) -> SavedRecord:
+        try:
+            found = await self.coordinator.replicas.read(self.bucket, key, options, version_id)
+            versions = [await self._with_content(found, v) for v in found.record.siblings()]
+        except DynamoError as error:
+            why = CONTENT_MISSING if isinstance(error, MissingChunks) else str(error)
+            return SavedRecord(key, version_id, problem=why)
+        return SavedRecord(key, version_id, tuple(versions))
+
+    async def _with_content(self, found: ReadResult, version: Version) -> SavedVersion:
+        saved = describe_version(version)
+        if not version.chunks:
+            return replace(saved, body=version.body)
+        spans = version.spans(0, version.size)
+        saved = replace(saved, chunks=tuple(StoredPiece(version.chunks[n], s) for n, _, s in spans))
+        if PARTS_META not in version.meta:
+            return saved
+        parts = await self.coordinator.contents.parts(found, version)
+        return replace(saved, body=encode_parts(parts)[0])
+
+    async def stream(self, wanted: ContentWanted) -> AsyncIterator[bytes]:
+        """Return bytes of a version as they are stored. Raise `Refused` if it is gone."""
+        options, contents = safe_options(self.coordinator, self.bucket), self.coordinator.contents
+        read = self.coordinator.replicas.read
+        found = await read(self.bucket, wanted.key, options, wanted.version_id)
+        for version in found.record.siblings():
+            is_wanted = (version.stamp, version.etag) == (wanted.stamp, wanted.etag)
+            if is_wanted and wanted.start < wanted.stop <= version.size:
+                meta = {name: text for name, text in version.meta.items() if name != KEY_META}
+                stored = replace(version, meta=meta)
+                return contents.stream(found, stored, wanted.start, wanted.stop)
+        raise Refused("replaced", "Clients have replaced it each time before it could be read.")

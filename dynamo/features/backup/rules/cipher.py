@@ -1,0 +1,121 @@
+"""The header of a backup, and the encryption of all its other files.
+
+A random *master key* encrypts them with AES-256-GCM. The header has that key, encrypted under one
+that scrypt (RFC 7914) derives from the passphrase. The name of a piece is a keyed hash of its
+digest, so that nobody can find out without the passphrase if a backup has a known file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import unicodedata
+from collections.abc import Callable
+from typing import Annotated
+
+import msgspec
+from blake3 import blake3
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from msgspec.structs import replace
+
+FORMAT = 1
+"""The number of the format on disk. A change that an earlier release would misread takes the next
+one, and each release reads all earlier ones."""
+
+COST = 16
+"""The logarithm of scrypt's N for a new backup. It takes 64 MiB."""
+
+KEY_BYTES, NONCE_BYTES, TAG_BYTES = 32, 12, 16
+SEAL_BYTES = NONCE_BYTES + TAG_BYTES
+"""The bytes by which a file is longer than its content."""
+
+RandomBytes = Callable[[int], bytes]
+
+
+class _Numbered(msgspec.Struct):
+    format: int
+
+
+class BackupHeader(msgspec.Struct, frozen=True):
+    """The only file that is not encrypted. It is JSON."""
+
+    format: int
+    cost: Annotated[int, msgspec.Meta(ge=1, le=20)]
+    salt: bytes
+    key: bytes
+    checksum: str = ""
+    """Tells a damaged header from a wrong passphrase."""
+
+
+class NewerFormat(Exception):
+    """A backup that a later release has made."""
+
+
+class BackupCipher:
+    """The keys of one backup."""
+
+    def __init__(self, master_key: bytes, random_bytes: RandomBytes) -> None:
+        self._aes = AESGCM(blake3(master_key, derive_key_context="dynamo-backup-files").digest())
+        self._naming = blake3(master_key, derive_key_context="dynamo-backup-names").digest()
+        self._random_bytes = random_bytes
+
+    def name(self, digest: bytes) -> str:
+        """Return the name of the file for the piece with this digest."""
+        return blake3(digest, key=self._naming).hexdigest()
+
+    def seal(self, data: bytes, label: str) -> bytes:
+        """Return the content of a file. It opens only with the same `label`."""
+        return _seal(self._aes, data, label, self._random_bytes)
+
+    def open(self, sealed: bytes, label: str) -> bytes | None:
+        """Return what a file has, or None if it is damaged."""
+        return _open(self._aes, sealed, label)
+
+
+def make_header(passphrase: str, random_bytes: RandomBytes) -> tuple[bytes, BackupCipher]:
+    """Return the header of a new backup, and its keys."""
+    master_key, salt = random_bytes(KEY_BYTES), random_bytes(16)
+    key = _seal(_stretch(passphrase, salt, COST), master_key, "key", random_bytes)
+    header = BackupHeader(FORMAT, COST, salt, key)
+    text = msgspec.json.encode(replace(header, checksum=_checksum(header)))
+    return msgspec.json.format(text) + b"\n", BackupCipher(master_key, random_bytes)
+
+
+def read_header(data: bytes) -> BackupHeader | None:
+    """Return the header in a file, or None if it is damaged. Raises `NewerFormat`."""
+    try:
+        if (number := msgspec.json.decode(data, type=_Numbered).format) > FORMAT:
+            raise NewerFormat(number)
+        header = msgspec.json.decode(data, type=BackupHeader)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return None
+    return header if header.checksum == _checksum(header) else None
+
+
+def unlock(header: BackupHeader, passphrase: str, random_bytes: RandomBytes) -> BackupCipher | None:
+    """Return the keys of a backup, or None if the passphrase is wrong."""
+    master_key = _open(_stretch(passphrase, header.salt, header.cost), header.key, "key")
+    return None if master_key is None else BackupCipher(master_key, random_bytes)
+
+
+def _checksum(header: BackupHeader) -> str:
+    return blake3(bytes([header.cost]) + header.salt + header.key).hexdigest(8)
+
+
+def _stretch(passphrase: str, salt: bytes, cost: int) -> AESGCM:
+    # Systems differ in how they spell a letter with an accent.
+    text = unicodedata.normalize("NFC", passphrase).encode("utf-8", "surrogateescape")
+    key = hashlib.scrypt(text, salt=salt, n=1 << cost, r=8, p=1, maxmem=2**31 - 1, dklen=KEY_BYTES)
+    return AESGCM(key)
+
+
+def _seal(aes: AESGCM, data: bytes, label: str, random_bytes: RandomBytes) -> bytes:
+    nonce = random_bytes(NONCE_BYTES)
+    return nonce + aes.encrypt(nonce, data, label.encode())
+
+
+def _open(aes: AESGCM, sealed: bytes, label: str) -> bytes | None:
+    try:
+        return aes.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], label.encode())
+    except (InvalidTag, ValueError):
+        return None

@@ -1,0 +1,194 @@
+"""Brings the files of one bucket back, page by page.
+
+The range of each page is listed first, and only what the cluster lacks is sent. So a restore that
+was interrupted goes on where it was. The node decides again when it stores a file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache, partial
+from itertools import accumulate
+
+import attrs
+from blake3 import blake3
+from msgspec.structs import replace
+
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.threads import work_on
+from dynamo.features.backup.rules import exchange
+from dynamo.features.backup.rules.exchange import RECORDS_MAX, SEGMENT_BYTES, RecordOutcome
+from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.saved import SavedBucket, SavedRecord, SavedVersion, StoredPiece
+from dynamo.features.backup.rules.states import BucketState, PageEntry
+from dynamo.features.backup.verbs import check, pages
+from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
+from dynamo.features.backup.verbs.link import THREADS, TRIES, ClusterLink
+from dynamo.features.backup.verbs.progress import BackupProgress, name_record
+from dynamo.kernel.model.formats.parts import PARTS_META
+
+_DIFFERS = "The cluster has another state of this file, which stays."
+
+
+@attrs.define(eq=False)
+class BucketSender:
+    """The work of a restore on one bucket.
+
+    It counts the versions by their `dynamo.features.backup.rules.exchange.Outcome`. Those that the
+    backup cannot give count as "damaged", and those that it never got as "gaps".
+    """
+
+    link: ClusterLink
+    folder: BackupFolder
+    progress: BackupProgress
+    saved: BucketState
+    target: SavedBucket | None
+    """The bucket in the cluster. It is None if a dry run has found none."""
+
+    prefix: str
+    overwrites: bool
+    is_dry_run: bool
+
+    def send(self) -> None:
+        """Send all that the cluster lacks. Raises `Failure` if it can take nothing any more."""
+        name = self.saved.bucket.name
+        if self.saved.problem:
+            self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
+        indexes, damaged = pages.split_indexes(self.folder, self.saved.indexes)
+        for file in damaged:
+            self.progress.count("damaged", line=check.describe_lost_index(name, file))
+        wanted = (
+            (after, page)
+            for after, page in pages.list_pages(self.folder, indexes)
+            if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
+        )
+        work_on(wanted, lambda: lambda found: self._send_page(*found), THREADS)
+
+    def _send_page(self, after: str, page: PageEntry) -> None:
+        name = self.saved.bucket.name
+        try:
+            records = pages.read_page(self.folder, page, after)
+        except PieceDamaged:
+            self.progress.count("damaged", page.versions, check.describe_lost_page(name, page))
+            return
+        wanted = {record.name: record for record in records if record.key.startswith(self.prefix)}
+        listed = self.link.list_records(self.target, after, page.last) if self.target else ()
+        held = {record.name: record.versions for record in listed if record.name in wanted}
+        small, read_bundle = [], lru_cache(maxsize=4)(self.folder.get)
+        for record in wanted.values():
+            if not self._is_to_send(record, held.get(record.name, ())):
+                continue
+            try:
+                record = _with_bodies(record, read_bundle)
+                if any(v.chunks or PARTS_META in v.meta for v in record.versions):
+                    self._store([record])
+                else:
+                    small.append(record)
+            except PieceDamaged:
+                self._count(record, "damaged", check.DAMAGED_CONTENT)
+        for at in range(0, len(small), RECORDS_MAX):
+            self._store(small[at : at + RECORDS_MAX])
+
+    def _is_to_send(self, record: SavedRecord, held: tuple[SavedVersion, ...]) -> bool:
+        """Return True if the cluster is to get a record. Count it if not."""
+        if record.problem:
+            name = name_record(self.saved.bucket.name, record)
+            self.progress.count("gaps", line=check.describe_gap(name, record.problem))
+        missing = missing_versions(record.versions, held)
+        if missing is None and not self.overwrites:
+            self._count(record, "differs", _DIFFERS)
+        elif missing == []:
+            self._count(record, "same")
+        elif not self.is_dry_run:
+            return True
+        elif missing is None:
+            self._count(record, "overwritten", "The backup would replace it.")
+        else:
+            self._count(record, "restored")
+        self.progress.advance(record.size)
+        return False
+
+    def _count(self, record: SavedRecord, kind: str, reason: str = "") -> None:
+        bucket = self.target or self.saved.bucket
+        line = reason and f"{name_record(bucket.name, record)}: {reason}"
+        self.progress.count(kind, len(record.versions), line)
+
+    def _store(self, records: list[SavedRecord]) -> None:
+        """Have the cluster store records, and try again those that fail. Raises `PieceDamaged`."""
+        for tries in range(1, TRIES + 1):
+            try:
+                outcomes = self._ask(records)
+            except Failure as failure:
+                if failure.ends_all or failure.exit_code == NOT_ALLOWED:
+                    raise
+                outcomes = [RecordOutcome("failed", failure.message)] * len(records)
+            failed = []
+            for record, told in zip(records, outcomes, strict=True):
+                if told.outcome == "failed" and tries < TRIES:
+                    failed.append(record)
+                else:
+                    reason = _DIFFERS if told.outcome == "differs" else told.reason
+                    self._count(record, told.outcome, reason)
+                    self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
+            if not (records := failed):
+                return
+            self.link.pause(tries)
+
+    def _ask(self, records: list[SavedRecord]) -> list[RecordOutcome]:
+        assert self.target is not None
+        sent, spans = [], list[tuple[SavedVersion, int]]()
+        for record in records:
+            versions = []
+            for version in record.versions:
+                upload_id = self._send_segments(record, version)
+                versions.append(replace(version, chunks=(), upload_id=upload_id))
+                if version.chunks:
+                    spans.append((version, version.size - version.size % SEGMENT_BYTES))
+            sent.append(replace(record, versions=tuple(versions), problem=""))
+
+        def contents() -> Iterator[bytes]:
+            for version, start in spans:
+                yield from self._read(version.chunks, start, version.size)
+
+        request = exchange.RecordsToRestore(self.target.name, self.target.id, sent, self.overwrites)
+        size = sum(version.size - start for version, start in spans)
+        return list(self.link.ask("files", request, list[RecordOutcome], contents, size))
+
+    def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
+        """Send the whole segments of a content that the cluster lacks. Return their upload's id."""
+        if version.size < SEGMENT_BYTES:
+            return ""
+        assert self.target is not None
+        names = self.target.name, self.target.id, record.key
+        content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
+        wanted = exchange.UploadWanted(*names, content_name)
+        upload: exchange.SegmentUpload = self.link.ask("uploads", wanted, exchange.SegmentUpload)
+        for number in range(1, version.size // SEGMENT_BYTES + 1):
+            if number in upload.numbers:
+                self.progress.advance(SEGMENT_BYTES)
+                continue
+            stop = number * SEGMENT_BYTES
+            contents = partial(self._read, version.chunks, stop - SEGMENT_BYTES, stop)
+            segment = exchange.SegmentToStore(*names, upload.id, number)
+            self.link.ask("segments", segment, None, contents, SEGMENT_BYTES)
+        return upload.id
+
+    def _read(self, chunks: tuple[StoredPiece, ...], start: int, stop: int) -> Iterable[bytes]:
+        """Yield the bytes of a content from `start` up to `stop`."""
+        for chunk, end in zip(chunks, accumulate(chunk.size for chunk in chunks), strict=True):
+            if (begin := end - chunk.size) >= stop:
+                return
+            if end > start:
+                data = self.folder.get(chunk)[max(start - begin, 0) : stop - begin]
+                yield data
+                self.progress.advance(len(data))
+
+
+def _with_bodies(record: SavedRecord, read: Callable[[StoredPiece], bytes]) -> SavedRecord:
+    versions = (
+        version
+        if (part := version.bundled) is None
+        else replace(version, body=read(part.bundle)[part.start : part.stop], bundled=None)
+        for version in record.versions
+    )
+    return replace(record, versions=tuple(versions))

@@ -1,0 +1,224 @@
+"""The records of a backup, as a restore stores them.
+
+A version keeps its stamp, its id and its stored bytes, and gets a new dot. With its old stamp it
+loses to whatever a client writes meanwhile.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import BadRequest, DynamoError, NotReady, StorageFull
+from dynamo.features.backup.reading import safe_options
+from dynamo.features.backup.rules.exchange import (
+    SEGMENT_BYTES,
+    RecordOutcome,
+    SegmentToStore,
+    SegmentUpload,
+    UploadWanted,
+)
+from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.saved import (
+    SavedRecord,
+    SavedVersion,
+    describe_version,
+    finish_draft,
+)
+from dynamo.features.object_lock.rules import why_locked
+from dynamo.features.s3.multipart.stored_parts import (
+    find_parts,
+    find_upload_ids,
+    join_chunks,
+    remove_upload,
+)
+from dynamo.http.request_body import BufferedBody, incomplete
+from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
+from dynamo.kernel.model.formats.versions import NULL, has_versions
+from dynamo.kernel.model.record import Context, Version
+from dynamo.runtime.byte_source import LARGE_READ, ByteSource
+from dynamo.runtime.outcomes import results_in_batches
+
+UPLOADS_MAX = 1000
+"""Uploads of one file among which that of a content is looked for."""
+
+
+class BodySection:
+    """The next `length` bytes of a request's body, as a `ByteSource`."""
+
+    def __init__(self, body: ByteSource, length: int) -> None:
+        self._body, self._left = body, length
+        self.length: int | None = length
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes, fewer at the end."""
+        size = min(size, self._left)
+        data = await self._body.read(size) if size else b""
+        if len(data) < size:
+            raise incomplete()
+        self._left -= size
+        return data
+
+    async def skip(self) -> None:
+        """Read what is left, so that the next section can begin."""
+        while await self.read(LARGE_READ):
+            pass
+
+
+@attrs.define(eq=False)
+class RestoreTarget:
+    """Writes into one bucket for a restore."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    _options: RequestOptions = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._options = safe_options(self.coordinator, self.bucket)
+
+    async def restore(
+        self, records: list[SavedRecord], body: ByteSource, *, overwrites: bool
+    ) -> list[RecordOutcome]:
+        """Store records. `body` has their large contents. Raises `StorageFull`."""
+        is_streamed = any(_is_large(version) for each in records for version in each.versions)
+        work = (self._try(record, body, overwrites) for record in records)
+        outcomes = (
+            await results_in_batches(work, 1) if is_streamed else await results_in_batches(work)
+        )
+        await self.coordinator.closing.require_open(self.bucket)
+        return outcomes
+
+    async def _try(self, saved: SavedRecord, body: ByteSource, overwrites: bool) -> RecordOutcome:
+        sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
+        try:
+            # No tombstone is purged between the read and the write.
+            with self.coordinator.replicas.in_flight.work():
+                outcome = await self._restore(saved, sections, overwrites)
+            for version in saved.versions:
+                if version.upload_id:
+                    name = self.bucket.name
+                    await remove_upload(self.coordinator, name, saved.key, version.upload_id)
+        except StorageFull:
+            raise
+        except DynamoError as error:
+            outcome = RecordOutcome("failed", str(error))
+        for section in sections:
+            await section.skip()
+        return outcome
+
+    async def _restore(
+        self, saved: SavedRecord, sections: list[BodySection], overwrites: bool
+    ) -> RecordOutcome:
+        coordinator, properties = self.coordinator, self.bucket.properties
+        keeps_latest = properties.conflicts == "latest"
+        if keeps_latest and len(saved.versions) > 1:
+            return RecordOutcome("failed", "It has siblings, and the bucket keeps none.")
+        if saved.version_id != NULL and not has_versions(properties):
+            return RecordOutcome("failed", "It is a version, and the bucket keeps none.")
+        read = coordinator.replicas.read
+        held = (await read(self.bucket, saved.key, self._options, saved.version_id)).record
+        context: Context = {}
+        wanted = missing_versions(saved.versions, [describe_version(v) for v in held.siblings()])
+        if wanted is None:
+            if not overwrites:
+                return RecordOutcome("differs")
+            for present in held.siblings():
+                if why := why_locked(present, coordinator.wall_ms(), bypass=False):
+                    return RecordOutcome("locked", why)
+            wanted, context = list(range(len(saved.versions))), held.context
+        # Where the highest stamp wins, the version has to beat the delete that it undoes.
+        stamps = [max(v.stamp, v.place[0]) for v in held.versions if keeps_latest]
+        least = max(stamps, default=0) + 1
+        for number, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
+            if number in wanted:
+                await self._write(saved, version, section, max(version.stamp, least), context)
+                context = {}
+            await section.skip()
+        return RecordOutcome("restored" if wanted else "same")
+
+    async def _write(
+        self, record: SavedRecord, saved: SavedVersion, rest: ByteSource, stamp: int, seen: Context
+    ) -> None:
+        """Store one version. `rest` is the streamed part of its content."""
+        coordinator, bucket, key = self.coordinator, self.bucket, record.name.encode()
+        replicas = coordinator.replicas
+        quorum, write = replicas.quorum_for(bucket, self._options, "write"), replicas.write_id(None)
+        bodies: list[ReceivedBody] = []
+
+        async def receive(body: ByteSource, *, in_chunks: bool) -> Version:
+            upload = Upload(body=body, in_chunks=in_chunks, is_plain=True)
+            bodies.append(await coordinator.contents.receive(upload, bucket, key, quorum, write))
+            undo.callback(coordinator.bodies.discard, bodies[-1])
+            return bodies[-1].draft
+
+        with ExitStack() as undo:
+            part_list = saved.body if PARTS_META in saved.meta else b""
+            is_large = _is_large(saved)
+            draft = await receive(
+                rest if is_large else BufferedBody(saved.body), in_chunks=is_large
+            )
+            if part_list:
+                await receive(BufferedBody(part_list), in_chunks=True)
+                told = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
+                saved = replace(saved, meta={**saved.meta, PARTS_META: told})
+            if part_list or saved.upload_id:
+                parts = [*await self._read_segments(record.key, saved), draft]
+                members = tuple(member.name for member in coordinator.view.ring.members)
+                draft = await receive(join_chunks(parts, part_list, members), in_chunks=True)
+            if draft.size != saved.size:
+                raise BadRequest("bad_body", "The content does not have the size of its version.")
+            quorum = replicas.quorum_for(bucket, self._options, "write")
+            draft = finish_draft(draft, saved, stamp)
+            await replicas.write(WriteOrder(bucket.bucket_id, key, draft, seen, quorum))
+            undo.pop_all()
+        for received in bodies:
+            coordinator.contents.release_fallbacks(received, bucket, key, quorum)
+
+    async def _read_segments(self, key: str, saved: SavedVersion) -> list[Version]:
+        read, prefix = self.coordinator.replicas.read, parts_prefix(key, saved.upload_id)
+        numbers = range(1, saved.size // SEGMENT_BYTES + 1 if saved.upload_id else 0)
+        found = await results_in_batches(
+            read(self.bucket, f"{prefix}{number:05d}", self._options) for number in numbers
+        )
+        if not all(each.record.siblings() for each in found):
+            raise NotReady("A client has ended the upload that had a part of its content.")
+        return [each.record.siblings()[0] for each in found]
+
+    async def find_upload(self, wanted: UploadWanted) -> SegmentUpload:
+        """Return the upload for the segments of a content. Begin one if there is none."""
+        coordinator, name, key = self.coordinator, self.bucket.name, wanted.key
+        for upload_id in await find_upload_ids(coordinator, name, key, UPLOADS_MAX):
+            if upload_id.endswith(wanted.content_name):
+                parts = await find_parts(coordinator, name, key, upload_id)
+                return SegmentUpload(upload_id, [int(p.key.rpartition("/")[2]) for p in parts])
+        upload_id = make_upload_id(coordinator.wall_ms(), wanted.content_name)
+        await self._put(marker(key, upload_id), BufferedBody(b""))
+        return SegmentUpload(upload_id, [])
+
+    async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
+        """Store a segment as a part of its upload."""
+        key = f"{parts_prefix(wanted.key, wanted.upload_id)}{wanted.number:05d}"
+        await self._put(key, BodySection(body, SEGMENT_BYTES))
+
+    async def _put(self, key: str, body: ByteSource) -> None:
+        upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
+        await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
+
+
+def _is_large(version: SavedVersion) -> bool:
+    """Return True if the content of a version is not its `body`."""
+    return PARTS_META in version.meta or len(version.body) != version.size
+
+
+def _streamed_bytes(version: SavedVersion) -> int:
+    if not _is_large(version):
+        return 0
+    return version.size % SEGMENT_BYTES if version.upload_id else version.size

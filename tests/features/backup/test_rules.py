@@ -1,0 +1,68 @@
+"""The rules for pages, old states and siblings."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from dynamo.errors import BadRequest
+from dynamo.features.backup.rules import states
+from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.saved import (
+    BundlePart,
+    SavedRecord,
+    SavedVersion,
+    StoredPiece,
+    with_fields,
+)
+from dynamo.kernel.model.bucket import BucketProperties
+
+
+def test_pages_have_all_records_and_stay_small_whatever_the_sizes():
+    rng = Random(1)
+    sizes = [rng.choice([0, 0, 60_000, 60_000, 10**5, rng.randrange(10**7)]) for _ in range(5000)]
+    sizes[100:103] = [10**11] * 3
+    records = [SavedRecord(str(n), versions=(SavedVersion(1, s, ""),)) for n, s in enumerate(sizes)]
+    pages = list(states.cut_pages(records))
+    assert [record for page in pages for record in page] == records
+    assert all(0 < len(page) <= states.PAGE_VERSIONS for page in pages)
+    assert all(sum(r.size for r in page[:-1]) <= states.PAGE_LARGE_BYTES for page in pages)
+    assert len(pages) < 80
+
+
+def test_a_file_counts_for_each_range_that_may_have_one_of_its_versions():
+    names = ["", "a", "a\0#1", "a\0#2", "a/b", "b"]
+    for key in ("a", "a/b", "b", "c"):
+        for after, until in zip(names, [*names[1:], None], strict=True):
+            records = (key, *(f"{key}\0#{n}" for n in range(4)))
+            may_have = any(after < name and (until is None or name <= until) for name in records)
+            assert states.has_file_in([key], after, until) == may_have, (key, after)
+
+
+def test_a_state_is_dropped_only_when_the_next_is_old_enough():
+    assert states.states_to_drop([0], 30, 1000) == []
+    assert states.states_to_drop([0, 990], 30, 1000) == []
+    assert states.states_to_drop([0, 970], 30, 1000) == []
+    assert states.states_to_drop([0, 969, 970, 971], 30, 1000) == [0, 969]
+
+
+def test_a_bundle_is_thin_below_a_quarter():
+    bundle = StoredPiece(b"", 100)
+    used = [SavedRecord("a", versions=(SavedVersion(1, 1, "", bundled=BundlePart(bundle, 0, 13)),))]
+    assert (states.thin_bundles(used), states.thin_bundles(used * 2)) == ({bundle}, set())
+
+
+@pytest.mark.parametrize(
+    ("saved", "held", "missing"),
+    [("ab", "", [0, 1]), ("ab", "b", [0]), ("aa", "a", [1]), ("a", "ca", []), ("ab", "ac", None)],
+)
+def test_siblings_are_added_only_beside_saved_ones(saved, held, missing):
+    versions = [[SavedVersion(len(text), 1, etag) for etag in text] for text in (saved, held)]
+    assert missing_versions(*versions) == missing
+
+
+def test_a_field_of_a_later_release_is_refused_and_not_dropped():
+    assert with_fields(BucketProperties(), {"n": 2}) == BucketProperties(n=2)
+    with pytest.raises(BadRequest, match="Upgrade"):
+        with_fields(BucketProperties(), {"colour": "red"})
