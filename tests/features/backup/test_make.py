@@ -304,6 +304,10 @@ def test_mistakes_change_nothing(old, monkeypatch):
     with open_to_write(Path("dir"), passphrase):
         assert "Another `dynamo backup make`" in old.run("make dir", 75).stderr
     assert "Is its disk mounted?" in old.run("make mnt/backup", 3).stderr
+    Path("mnt").mkdir()
+    Path("fstab").write_text(f"# disks\nUUID=1 {Path('mnt').resolve()} ext4 noauto 0 2\n")
+    monkeypatch.setattr("dynamo.features.backup.verbs.folder.FSTAB", Path("fstab"))
+    assert "is not mounted" in old.run("make mnt/backup", 3).stderr
     assert "has other files" in old.run("make .", 2).stderr
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open barley")
     for verb in ("make", "check", "ls", "restore"):

@@ -27,6 +27,8 @@ PIECES, STATES, DAMAGED, TEMPORARY = "pieces", "states", "damaged", "tmp"
 WRITERS, READERS = "writers.lock", "readers.lock"
 UNFINISHED, DROPPED = "unfinished", ".dropped"
 
+FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
+
 _OF_EMPTY = {"lost+found", TEMPORARY, WRITERS, READERS}
 """The names that a folder without a backup may have."""
 
@@ -199,12 +201,8 @@ def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
 @contextmanager
 def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
     """Yield a backup that nobody else writes meanwhile. Begin one in an empty or a new folder."""
-    if not path.absolute().parent.is_dir():
-        raise Failure(f"There is no folder {path.parent}. Is its disk mounted?", NOT_THERE)
-    if not _has_header(path) and (others := set(_list(path)) - _OF_EMPTY):
-        if PIECES in others:
-            raise _without_header(path)
-        raise Failure(f"{path} has other files. Give an empty or a new folder.", WRONG_USE)
+    if not _has_header(path):
+        _require_new_place(path)
     with _writing(path):
         path.mkdir(mode=0o700, exist_ok=True)
         (path / READERS).touch()
@@ -218,6 +216,30 @@ def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
                 raise Failure(text, TRY_LATER)
             keys = _prepare(path, ask)
         yield BackupFolder(path, keys)
+
+
+def _require_new_place(path: Path) -> None:
+    """Raise `Failure` unless a new backup may begin in a folder."""
+    whole = path.resolve()
+    if not whole.parent.is_dir():
+        raise Failure(f"There is no folder {path.parent}. Is its disk mounted?", NOT_THERE)
+    for point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
+        if whole.is_relative_to(point) and not os.path.ismount(point):
+            text = f"The disk for {point} is not mounted. Mount it, so that no other one fills up."
+            raise Failure(text, NOT_THERE)
+    if others := set(_list(path)) - _OF_EMPTY:
+        if PIECES in others:
+            raise _without_header(path)
+        raise Failure(f"{path} has other files. Give an empty or a new folder.", WRONG_USE)
+
+
+def _list_mount_points(table: Path) -> set[str]:
+    try:
+        rows = map(str.split, table.read_text(errors="replace").splitlines())
+    except OSError:
+        return set()
+    points = (row[1] for row in rows if len(row) > 1 and not row[0].startswith("#"))
+    return {point.replace("\\040", " ") for point in points if point.startswith("/")}
 
 
 def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
