@@ -50,6 +50,9 @@ from dynamo.kernel.wire.protocol import TWIN_TRIES
 LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, ENTRY_MARK + "secret")
 """The beginnings of the names of entries that belong to one cluster. No backup has them."""
 
+_TARGETS = {REMOTE_MARK: Remote}
+"""The kinds of entries whose content has a `bucket_id`, by the beginnings of their names."""
+
 _LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED)
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
 
@@ -127,19 +130,19 @@ class ClusterCatalog:
         name, content, buckets = entry.name, entry.content, self.coordinator.buckets
         if not name.startswith(ENTRY_MARK) or name.startswith(LOCAL_ENTRIES):
             raise BadRequest("bad_body", f"No backup has an entry named {name[:60]!r}.")
-        remote = _decode_remote(content) if name.startswith(REMOTE_MARK) else None
+        target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
             if not (await self._latest(key_entry_name(right.key_id))).is_there:
                 return "differs"  # A key that gets this id later must not get the right with it.
             if bucket is not None:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
-        elif remote is not None and bucket is not None:
-            content = msgspec.msgpack.encode(replace(remote, bucket_id=bucket.bucket_id))
+        elif target is not None and bucket is not None:
+            content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
         known = await self._latest(name)
         if known.is_there and known.properties.entry == content:
             return "same"
-        # The remote of a bucket that was deleted serves nobody, and gives way.
-        gives_way = remote is not None and bucket is not None and not self._has_bucket(known)
+        # The target of a bucket that was deleted serves nobody, and gives way.
+        gives_way = target is not None and bucket is not None and not self._has_bucket(known)
         if known.generation and not gives_way:
             return "differs"
         with suppress(BucketExists):
@@ -217,14 +220,17 @@ def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
 
 
 def _bucket_id_of(entry: Bucket) -> bytes:
-    if entry.name.startswith(REMOTE_MARK):
-        remote = _decode_remote(entry.properties.entry)
-        return remote.bucket_id if remote.only_for else b""
+    if (target := _decode_target(entry.name, entry.properties.entry)) is not None:
+        return target.bucket_id
     return bucket_id_of_right(entry.name) or b""
 
 
-def _decode_remote(content: bytes) -> Remote:
-    try:
-        return msgspec.msgpack.decode(content, type=Remote)
-    except msgspec.MsgspecError as error:
-        raise BadRequest("bad_body", f"A remote is not valid: {error}.") from None
+def _decode_target(name: str, content: bytes) -> Remote | None:
+    """Return the content of an entry that may be for one bucket alone, or None for others."""
+    for mark, kind in _TARGETS.items():
+        if name.startswith(mark):
+            try:
+                return msgspec.msgpack.decode(content, type=kind)
+            except msgspec.MsgspecError as error:
+                raise BadRequest("bad_body", f"An entry is not valid: {error}.") from None
+    return None
