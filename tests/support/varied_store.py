@@ -172,7 +172,11 @@ class VariedStore:
         return [
             (
                 self.do(user, "GET", f"{CARTS}/objects/cart?version={quote(each['id'])}").body,
-                {name: value for name, value in each.items() if name not in ("id", "node", "clock")},
+                {
+                    name: value
+                    for name, value in each.items()
+                    if name not in ("id", "node", "clock")
+                },
             )
             for each in json.loads(listed.body)["versions"]
         ]
