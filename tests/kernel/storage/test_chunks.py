@@ -300,7 +300,7 @@ def test_files_a_chunk_is_lost_only_if_the_disk_cannot_read_it(
         raise OSError(code, "no")
 
     with monkeypatch.context() as patch:
-        patch.setattr("builtins.open", refuse)
+        patch.setattr(os, "read", refuse)
         answer: list[Any] = []
         chunks.read(digest).addBoth(answer.append)
     assert (answer[0].check(Corrupt) is None) is is_sound

@@ -19,6 +19,7 @@ import errno
 import os
 import struct
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import accumulate, pairwise
 
@@ -88,7 +89,13 @@ def lacks_checksums(handle: int) -> bool:
     return False
 
 
-def read_range(handle: int, digest: bytes, start: int, stop: int) -> bytes | None:
+def read_range(
+    handle: int,
+    digest: bytes,
+    start: int,
+    stop: int,
+    pread: Callable[[int, int, int], bytes] = os.pread,
+) -> bytes | None:
     """Return the verified bytes of a chunk from `start` up to `stop`, and read little else.
 
     Return None if only the whole chunk can tell. Raises `OSError`.
@@ -96,15 +103,15 @@ def read_range(handle: int, digest: bytes, start: int, stop: int) -> bytes | Non
     first, behind = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
     bounds, sums = list[int](), _noted_checksums(handle)
     if not sums:
-        bounds, sums = _table(digest, os.pread(handle, _HEAD_BYTES_MAX, 0))
+        bounds, sums = _table(digest, pread(handle, _HEAD_BYTES_MAX, 0))
     if not first < behind <= len(sums):
         return None
     if bounds:
         at = bounds[first]
-        frames = os.pread(handle, bounds[behind] - at, at)
+        frames = pread(handle, bounds[behind] - at, at)
         data = _unpack(frames, [bound - at for bound in bounds[first : behind + 1]])
     else:
-        data = os.pread(handle, (behind - first) * BLOCK_BYTES, first * BLOCK_BYTES)
+        data = pread(handle, (behind - first) * BLOCK_BYTES, first * BLOCK_BYTES)
     if _checksums(digest, data) != sums[first:behind]:
         return None
     return data[start - first * BLOCK_BYTES : stop - first * BLOCK_BYTES]

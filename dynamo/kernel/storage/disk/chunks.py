@@ -29,7 +29,7 @@ from itertools import count
 from typing import Protocol
 
 from blake3 import blake3
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
@@ -44,6 +44,7 @@ from dynamo.kernel.storage.disk.files import (
 from dynamo.kernel.storage.disk.landmarks import Folders
 from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
 from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
 from dynamo.runtime.worker_threads import Run
 
 DIGEST_BYTES = 32
@@ -168,14 +169,20 @@ class FileChunks:
     Unfinished files of an earlier process are deleted at once.
 
     Writes leave `reserve_bytes` of the file system free. The ordered store needs this room to
-    delete records on a disk that is full of chunks.
+    delete records on a disk that is full of chunks. With `warm`, a small range may be read at once.
     """
 
     def __init__(
-        self, directory: str | os.PathLike[str], run: Run, *, reserve_bytes: int = 0
+        self,
+        directory: str | os.PathLike[str],
+        run: Run,
+        *,
+        reserve_bytes: int = 0,
+        warm: WarmChunks | None = None,
     ) -> None:
         self._directory = os.path.abspath(os.fspath(directory))
         self._run = run
+        self._warm = warm
         self._reserve_bytes = reserve_bytes
         self._temp = os.path.join(self._directory, "tmp")
         self._quarantine = os.path.join(self._directory, "quarantine")
@@ -230,7 +237,14 @@ class FileChunks:
             self._compresses = True
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
-        return self._run(partial(self._read, digest, start, stop))
+        read = partial(self._read, digest, start, stop)
+        if self._warm is None or stop is None or stop - start > RANGE_BYTES_MAX:
+            return self._run(read)
+        if self._warm.has(digest):
+            if found := self._warm.read(self._path(digest), digest, start, stop):
+                return succeed(found)
+            read = partial(self._read_ahead, digest, start, stop)
+        return self._run(read).addCallback(_noted, self._warm, digest)
 
     def names(self, first: int) -> Deferred[list[bytes]]:
         return self._run(partial(self._names, first))
@@ -325,6 +339,10 @@ class FileChunks:
             why = error.strerror
             raise StorageFault(f"The chunk {digest.hex()} cannot be read: {why}") from error
 
+    def _read_ahead(self, digest: bytes, start: int, stop: int) -> bytes:
+        read_ahead(self._path(digest))
+        return self._read(digest, start, stop)
+
     def _verify_or_set_aside(self, digest: bytes, path: str) -> bytes:
         try:
             return _read_file(path, digest)
@@ -384,6 +402,11 @@ class FileChunks:
                 self._used += change
 
 
+def _noted(data: bytes, warm: WarmChunks, digest: bytes) -> bytes:
+    warm.note(digest)
+    return data
+
+
 def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None) -> bytes:
     """Return verified bytes of a chunk's file. Raises `Corrupt` and `OSError`.
 
@@ -394,14 +417,22 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
     try:
         if stop is not None and (found := chunk_files.read_range(handle, digest, start, stop)):
             return found
-        with open(handle, "rb", buffering=0, closefd=False) as file:
-            stored = file.readall()
+        stored = _read_all(handle)
         data = verify(digest, chunk_files.content_of(digest, stored))
         if data is stored and (stop is not None or chunk_files.lacks_checksums(handle)):
             chunk_files.note_checksums(handle, digest, data)
         return data[start:stop]
     finally:
         os.close(handle)
+
+
+def _read_all(handle: int) -> bytes:
+    """Read a file in few calls, because each has to wait for Python's lock afterwards."""
+    size = os.fstat(handle).st_size
+    stored = os.read(handle, size)
+    while len(stored) < size and (more := os.read(handle, size - len(stored))):
+        stored += more
+    return stored
 
 
 def _move(path: str, folder: str) -> None:

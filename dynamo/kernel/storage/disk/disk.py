@@ -26,6 +26,7 @@ from dynamo.kernel.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.disk.set_aside import find_set_aside
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Run, WorkerThreads
 
@@ -123,6 +124,7 @@ class LocalDisk:
             os.path.join(where, "chunks"),
             self.health.watch("chunks", self._chunk_threads.run),
             reserve_bytes=RESERVE_BYTES,
+            warm=WarmChunks(reactor.seconds),
         )
         for name, syncs in (("store", self.engine.syncs), ("chunks", self.chunks.syncs)):
             syncs.seconds = reactor.seconds
