@@ -19,6 +19,8 @@ node:
                            # the node's data; auto: one for each core that the node may use. They
                            # share `limits` and the ports for clients. Each further one needs a
                            # cluster port, 10 above the last: 7011, 7021 ... (docs/OPERATING.md)
+  compress: false          # store new files above 64 KiB with zstd, where that saves an eighth. Once it
+                           # has, the node cannot go back to a release before 0.4.0
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"
   api: 127.0.0.1:8001      # for clients: REST, web console and metrics (TCP)

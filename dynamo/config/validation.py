@@ -119,6 +119,7 @@ RULES: dict[str, Rule] = {
         "e.g. 4, or auto for one on each core",
         lambda value: 1 <= value <= PROCESSES_MAX,
     ),
+    "node.compress": Rule("true or false", "one of these words"),
     "listen.api": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
     "listen.cluster": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),
     "advertise.api": Rule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:8001 or "[2001:db8::1]:8001"'),

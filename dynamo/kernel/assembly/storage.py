@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from twisted.internet.defer import Deferred
+
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.directory.identity import check_directory
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.storage.state.store_format import COMPRESSED_CHUNKS, raise_format
 
 
 class StorageParts:
@@ -38,6 +42,8 @@ class StorageParts:
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)
         self.node_state.load()
+        if settings.node.compress:
+            self.chunks.before_compressing = self._note_compression
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
         self.buckets = BucketTable(self.engine, self.committer)
@@ -56,3 +62,6 @@ class StorageParts:
         )
         self.records.resume()
         check_directory(settings, self.node_state, self.layout_store, self.records)
+
+    def _note_compression(self) -> Deferred[None]:
+        return self.committer.submit(frees_space(lambda txn: raise_format(txn, COMPRESSED_CHUNKS)))

@@ -7,7 +7,8 @@ import pytest
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.store_format import FORMATS, raise_format
+from dynamo.kernel.storage.state.store_format import FORMATS, format_of, raise_format
+from tests.support.cluster import TestCluster
 from tests.support.disk import Disk, now
 
 
@@ -72,3 +73,15 @@ def test_rows_without_checksums_are_not_taken_for_corrupt_ones() -> None:
     disk.engine.tables["meta"].set(b"actor", b"me")
     with pytest.raises(StorageFault, match="before the first release"):
         load(disk)
+
+
+@pytest.mark.parametrize("compress", [False, True])
+def test_a_node_that_may_compress_raises_its_format_only_when_it_does(compress: bool) -> None:
+    cluster = TestCluster(1)
+    node = cluster.start("n1", node={"compress": compress})
+    assert format_of(node.engine.view()) <= 3
+    before_compressing = node.chunks.before_compressing
+    assert (before_compressing is not None) is compress
+    if before_compressing is not None:
+        cluster.wait(before_compressing())
+        assert format_of(node.engine.view()) == 8

@@ -1,0 +1,214 @@
+"""The file of a chunk: ranges read little and are never wrong, compressed or not."""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
+
+from dynamo.errors import Corrupt, MissingChunks, StorageFull
+from dynamo.kernel.storage.disk import chunk_files, warm_chunks
+from dynamo.kernel.storage.disk.chunk_files import ATTRIBUTE, BLOCK_BYTES
+from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.runtime.worker_threads import run_here
+from tests.support.disk import failing, now
+
+SIZE = 5 * BLOCK_BYTES + 123
+NOISE = random.Random(0).randbytes(SIZE)
+TEXT = NOISE.hex().encode()[:SIZE]
+
+T = TypeVar("T")
+
+both_forms = pytest.mark.parametrize("data", [NOISE, TEXT], ids=["plain", "compressed"])
+
+
+class Shelf:
+    """A store that may compress, with one chunk."""
+
+    def __init__(self, path: Path, data: bytes) -> None:
+        self.chunks, self.digest = FileChunks(path, run_here), digest_of(data)
+        self.chunks.before_compressing = lambda: succeed(None)
+        now(self.chunks.count(self.digest[0]))
+        now(self.chunks.write(self.digest, data))
+        self.file = path / self.digest.hex()[:2] / self.digest.hex()
+
+    def read(self, start: int = 0, stop: int | None = None) -> bytes:
+        return now(self.chunks.read(self.digest, start, stop))
+
+    def flip(self, at: int) -> None:
+        with self.file.open("r+b") as file:
+            os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ 4]), at)
+
+
+@pytest.fixture
+def has_attributes(tmp_path: Path) -> None:
+    try:
+        os.setxattr(tmp_path, ATTRIBUTE, b"")
+    except (AttributeError, OSError):
+        pytest.skip("This file system keeps no extended attributes.")
+
+
+@both_forms
+def test_each_range_has_its_bytes(tmp_path: Path, data: bytes) -> None:
+    shelf = Shelf(tmp_path, data)
+    edges = [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES, SIZE, 2 * SIZE]
+    for start in edges:
+        for stop in edges:
+            assert shelf.read(start, stop) == data[start:stop]
+
+
+@both_forms
+@pytest.mark.usefixtures("has_attributes")
+def test_a_range_reads_only_its_blocks_and_finds_damage_there(tmp_path: Path, data: bytes) -> None:
+    shelf = Shelf(tmp_path, data)
+    shelf.flip(shelf.file.stat().st_size // 2)
+    assert shelf.read(10, 20) == data[10:20]
+    with pytest.raises(Corrupt):
+        shelf.read(2 * BLOCK_BYTES, 2 * BLOCK_BYTES + 1)
+    assert not shelf.chunks.has(shelf.digest)
+    assert shelf.chunks.bytes_used() == 0
+
+
+@both_forms
+def test_no_damage_gives_wrong_bytes(tmp_path: Path, data: bytes) -> None:
+    """Each byte of a compressed file's table is hit, and some of the rest."""
+    shelf, rng = Shelf(tmp_path, data), random.Random(1)
+    sound = shelf.file.read_bytes()
+    for at in [*range(100), *rng.sample(range(len(sound)), 20)]:
+        shelf.file.write_bytes(sound)
+        if data is NOISE:
+            chunk_files.note_checksums(str(shelf.file), shelf.digest, data)
+        if at % 7:
+            shelf.flip(at)
+        else:
+            os.truncate(shelf.file, at)
+        start = rng.choice([0, min(at, SIZE - 1), rng.randrange(SIZE)])
+        try:
+            assert shelf.read(start, start + 70_000) == data[start : start + 70_000]
+        except Corrupt:
+            assert not shelf.file.exists()
+
+
+@both_forms
+def test_a_file_under_the_name_of_another_chunk_is_not_served(tmp_path: Path, data: bytes) -> None:
+    shelf, other = Shelf(tmp_path, data), Shelf(tmp_path, data[::-1])
+    other.file.rename(shelf.file)
+    with pytest.raises(Corrupt):
+        shelf.read(0, 10)
+
+
+@pytest.mark.usefixtures("has_attributes")
+@pytest.mark.parametrize("found", [None, bytes(24), b"odd"])
+def test_missing_or_wrong_checksums_are_made_anew(tmp_path: Path, found: bytes | None) -> None:
+    """Files of earlier releases have none, and so have those that were copied without them."""
+    shelf = Shelf(tmp_path, NOISE)
+    right = os.getxattr(shelf.file, ATTRIBUTE)
+    if found is None:
+        os.removexattr(shelf.file, ATTRIBUTE)
+        assert shelf.read() == NOISE
+    else:
+        os.setxattr(shelf.file, ATTRIBUTE, found)
+        assert shelf.read(5, 9) == NOISE[5:9]
+    assert os.getxattr(shelf.file, ATTRIBUTE) == right
+    assert shelf.file.read_bytes() == NOISE, "earlier releases can read the file"
+
+
+def test_without_extended_attributes_the_name_verifies_a_range(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOTSUP, "not supported")
+
+    for name in ("getxattr", "setxattr"):
+        monkeypatch.setattr(os, name, refuse, raising=False)
+    shelf = Shelf(tmp_path, NOISE)
+    assert shelf.read(5, 9) == NOISE[5:9]
+    shelf.flip(SIZE - 1)
+    with pytest.raises(Corrupt):
+        shelf.read(5, 9)
+
+
+@pytest.mark.parametrize(("zeros", "is_compressed"), [(SIZE // 9, False), (SIZE // 7, True)])
+def test_a_chunk_is_compressed_if_that_saves_an_eighth(
+    tmp_path: Path, zeros: int, is_compressed: bool
+) -> None:
+    data = NOISE[:-zeros] + bytes(zeros)
+    shelf = Shelf(tmp_path, data)
+    stored = shelf.file.read_bytes()
+    assert (stored != data) is is_compressed
+    assert shelf.chunks.bytes_used() == len(stored)
+    if is_compressed:
+        assert chunk_files.zstd.decompress(stored) == data, "the program zstd can unpack it"
+
+
+def test_a_compressed_chunk_stays_readable_and_in_place_without_the_setting(tmp_path: Path) -> None:
+    shelf = Shelf(tmp_path, TEXT)
+    inode, later = shelf.file.stat().st_ino, FileChunks(tmp_path, run_here)
+    now(later.write(shelf.digest, TEXT))
+    assert shelf.file.stat().st_ino == inode
+    assert now(later.read(shelf.digest)) == TEXT
+
+
+def test_a_client_may_store_the_file_of_a_compressed_chunk(tmp_path: Path) -> None:
+    """That happens if one cluster holds a backup of the disk of another."""
+    stored = Shelf(tmp_path, TEXT).file.read_bytes()
+    shelf = Shelf(tmp_path, stored)
+    assert shelf.read() == stored
+    assert shelf.read(3, 50) == stored[3:50]
+
+
+def test_nothing_is_compressed_before_earlier_releases_are_kept_away(tmp_path: Path) -> None:
+    chunks, raised = FileChunks(tmp_path, run_here), Deferred[None]()
+    chunks.before_compressing = lambda: fail(StorageFull())
+    now(chunks.write(digest_of(NOISE), NOISE))
+    assert isinstance(failing(lambda: chunks.write(digest_of(TEXT), TEXT)), StorageFull)
+    chunks.before_compressing = lambda: raised
+    written = chunks.write(digest_of(TEXT), TEXT)
+    assert not chunks.has(digest_of(TEXT))
+    raised.callback(None)
+    now(written)
+    assert now(chunks.read(digest_of(TEXT))) == TEXT
+
+
+@both_forms
+@pytest.mark.usefixtures("has_attributes")
+def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes
+) -> None:
+    shelf, clock, threaded = Shelf(tmp_path, data), Clock(), []
+    is_in_memory = True
+
+    def run(call: Callable[[], T], /) -> Deferred[T]:
+        threaded.append(call)
+        return run_here(call)
+
+    def read_at_once(handle: int, room: bytearray, at: int) -> int:
+        if not is_in_memory:
+            raise BlockingIOError
+        return os.preadv(handle, [room], at)
+
+    def takes_a_thread(stop: int = 20) -> bool:
+        threaded.clear()
+        assert shelf.read(10, stop) == data[10:stop]
+        return bool(threaded)
+
+    monkeypatch.setattr(warm_chunks, "read_at_once", read_at_once)
+    shelf.chunks = FileChunks(tmp_path, run, warm=warm_chunks.WarmChunks(clock.seconds))
+    assert [takes_a_thread(), takes_a_thread(), takes_a_thread(SIZE)] == [True, False, True]
+    clock.advance(warm_chunks.WARM_S)
+    assert [takes_a_thread(), takes_a_thread()] == [True, False]
+    is_in_memory = False
+    assert takes_a_thread()
+    is_in_memory = True
+    shelf.flip(200)
+    with pytest.raises(Corrupt):
+        takes_a_thread()
+    with pytest.raises(MissingChunks):
+        takes_a_thread()
