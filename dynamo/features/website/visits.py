@@ -103,7 +103,7 @@ class Sites:
         Only a visitor who could read a file learns that it is missing.
         """
         try:
-            found, version = await self.store.find(call.bucket, check_key(key))
+            found, version = await self.store.find(call.bucket, check_key(key), brief=True)
         except (NoSuchFile, S3Error, BadRequest):
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
         try:
