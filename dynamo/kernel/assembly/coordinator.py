@@ -72,15 +72,7 @@ def build_coordinator(
     replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
     most = min(limits.max_object_bytes, FILE_BYTES_MAX)
-    bodies = BodyTransfer(
-        view=view,
-        clock=clock,
-        rng=rng,
-        max_bytes=most,
-        timeout=timeout,
-        budget=budget,
-        in_thread=env.in_thread,
-    )
+    bodies = BodyTransfer(view, clock, rng, most, timeout, budget, env.in_thread)
     secrets, older = settings.cluster.listed_secrets, cluster.older
     tokens = ContextTokens(secrets, view) if older is None else older.context_tokens(secrets)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
