@@ -303,3 +303,15 @@ def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
     result = run_command("status", url=store.url)
     assert result.exit_code == 11
     assert result.stdout.startswith("demo: n1 is not ready. 1 of 2 needed nodes are up.")
+
+
+def test_status_shows_a_slow_node_beside_the_others_with_their_times(store: ScriptedNode) -> None:
+    store.members[0] |= {"round_trip": None, "sync": 0.0021, "p99": 0.31}
+    store.members.append(member("n2", round_trip=0.28, sync=None, p99=1.24))
+    store.problems = [SHORT, {**SHORT, "code": "node_slow", "about": "n2", "says": "n2 is slow."}]
+    result = run_command("status", url=store.url)
+    lines = [" ".join(line.split()) for line in result.stdout.splitlines()]
+    assert (result.exit_code, lines[0]) == (10, "demo: n2 is slow.")
+    assert lines[1].endswith("PING SYNC P99")
+    assert lines[2].endswith("– 2.1 ms 310 ms")
+    assert (lines[3].split()[2], lines[3][-14:]) == ("slow", "280 ms – 1.2 s")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import Any
 
 import attrs
@@ -96,11 +97,15 @@ class SpeedWatch:
         return shortest if shortest < SLOW_ANSWER_S or len(times) == ROUND_TRIPS else None
 
     def takes_connections(self, peer: PeerState) -> bool:
-        """Return True if a member that is silent has just taken a new connection of this node."""
-        if peer.failing_since is None:
+        """Return True if a member has taken a new connection of this node since it fell silent."""
+        cluster, member = self.kernel.cluster, peer.member
+        if not peer.is_running:
+            since = cluster.view.gossip.heard.get(member.name, inf) + SLOW_ANSWER_S
+        elif peer.failing_since is not None:
+            since = max(peer.failing_since, self._now() - CONNECTED_S)
+        else:
             return False
-        at = self.kernel.cluster.peer_agent.connected_at(peer.member.address)
-        return at >= max(peer.failing_since, self._now() - CONNECTED_S)
+        return cluster.peer_agent.connected_at(member.address) >= since
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics of the speed."""

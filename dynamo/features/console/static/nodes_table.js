@@ -24,7 +24,7 @@ export function nodesTable() {
       <thead><tr><th>Name</th><th class="wide">Zone</th><th>State</th><th>Disk</th>
         <th class="number" title="The time in which it answers the node that shows this page">Ping</th>
         <th class="number wide">Copies</th><th class="number wide">Keeps for others</th><th class="number wide">Requests/s</th>
-        <th class="number wide">Slowest 1 %</th></tr></thead>
+        <th class="number wide">Slowest 1&nbsp;%</th></tr></thead>
       <tbody>${all.slice(first, first + page).map(row)}</tbody>
     </table>
     ${all.length > page ? (page === SHORT ? showAll(all.length) : pager(all.length)) : nothing}

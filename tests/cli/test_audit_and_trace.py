@@ -1,0 +1,85 @@
+"""Tests of the verbs `dynamo audit` and `dynamo trace`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
+
+TIME = "2027-01-15T07:59:19.000Z"
+DELETE = {
+    "time": TIME,
+    "key": "DKABCDEFGHIJKLMNOPQRST",
+    "name": "app",
+    "address": "192.0.2.7",
+    "action": "DeleteObject",
+    "target": "photos/\x1b[31m",
+    "file": "photos/\x1b[31m",
+    "outcome": "done",
+    "status": 200,
+    "kind": "delete",
+    "node": "n1",
+}
+RUNNING = {
+    "node": "n1",
+    "began": TIME,
+    "number": 1,
+    "key": "K",
+    "name": "app",
+    "operation": "PutObject",
+    "file": "photos/a",
+    "status": None,
+    "seconds": 1.5,
+    "spent": {"node n3": 1.49, "disk": 0.01},
+    "waits_for": "node n3",
+}
+
+
+def page(*entries: Any, **more: Any) -> Reply:
+    return Reply(200, {"entries": entries, "next": None, "silent": [], "dropped": [], **more})
+
+
+def trace(*requests: Any, **more: Any) -> Reply:
+    return Reply(200, {"requests": requests, "cut": False, "silent": [], **more})
+
+
+def test_audit_reads_all_pages_and_says_what_is_missing(store: ScriptedNode) -> None:
+    refused = {**DELETE, "kind": "refusal", "outcome": "refused", "status": 403, "left_out": 3}
+    store.prepare(
+        "GET /v1/audit",
+        page(DELETE, next="5-n1", silent=[{"node": "n3", "why": "is away"}]),
+        page(refused, dropped=[{"node": "n2", "kind": "delete", "before": TIME}]),
+    )
+    result = run_command("audit", "photos", "--key", "app", url=store.url)
+    assert [" ".join(line.split()) for line in result.stdout.splitlines()[1:]] == [
+        r"today 07:59:19 app (DKABCDEF…) delete photos/\x1b[31m 192.0.2.7 n1",
+        r"today 07:59:19 app (DKABCDEF…) DeleteObject: refused photos/\x1b[31m 192.0.2.7 n1",
+    ]
+    assert result.stderr.splitlines() == [
+        "3 entries in between could not be recorded, as happens in a flood of refusals.",
+        "The log of n2 was full, and lacks deletes from before today 07:59.",
+        "The entries of n3 are missing (n3: is away).",
+    ]
+    assert result.exit_code == 75
+
+
+def test_trace_shows_a_request_while_it_runs_and_once_when_it_has_ended(
+    store: ScriptedNode,
+) -> None:
+    ended = {**RUNNING, "status": 200, "seconds": 2.9, "waits_for": None}
+    store.prepare(
+        "GET /v1/trace",
+        trace(RUNNING),
+        trace({**RUNNING, "seconds": 2.5}),
+        trace(ended),
+        trace(silent=[{"node": "n1", "why": "is away"}]),
+        trace(ended),
+        problem(403, "access_denied", "The token was replaced."),
+    )
+    result = run_command("trace", url=store.url)
+    assert [" ".join(line.split()) for line in result.stdout.splitlines()] == [
+        "07:59:19 n1 runs 1.5 s app PutObject photos/a "
+        "(node n3 1.5 s, disk 10 ms; waits for node n3)",
+        "07:59:19 n1 200 2.9 s app PutObject photos/a (node n3 1.5 s, disk 10 ms)",
+    ]
+    assert result.stderr.splitlines()[0] == "The requests of n1 are missing: is away."
