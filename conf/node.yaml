@@ -19,6 +19,10 @@ node:
                            # the node's data; auto: one for each core that the node may use. They
                            # share `limits` and the ports for clients. Each further one needs a
                            # cluster port, 10 above the last: 7011, 7021 ... (docs/OPERATING.md)
+  disks: []                # empty folders on disks of any sizes, such as [/mnt/a, /mnt/b], for the
+                           # data in place of data_dir. Each takes its share by its size, and has
+                           # a process and a cluster port, whatever `processes` says. Only `dynamo
+                           # disk remove` takes one out (docs/DISKS.md)
   compress: false          # store new files above 64 KiB with zstd, where that saves an eighth. Once it
                            # has, the node cannot go back to a release before 0.4.0
 

@@ -33,6 +33,7 @@ from dynamo.config.first_start import prepare
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.config.yaml_file import NO_FILE
 from dynamo.errors import DynamoError
+from dynamo.features.disks.folders import LIST
 from dynamo.features.multicore.directories import find_used
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import (
@@ -239,7 +240,8 @@ def makeService(options: Options) -> IService:
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         # After the count was lowered to 1, further members still have to hand over their data.
         has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
-        is_host = config.node.processes > 1 or has_further
+        has_disks = config.node.disks or os.path.exists(config.node.data_dir / LIST)
+        is_host = config.node.processes > 1 or has_further or has_disks
         config = _check_ports(config, path, PORTS_FREE_S if is_host else 0.0)
         config = adopt_name(config, socket.gethostname())
         # The import creates the reactor, so it must come after twistd has read its option
@@ -316,14 +318,21 @@ def _heed_further_members(node: Node) -> None:
 
 def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
     """Return the service of a node whose members run in processes of their own."""
+    from dynamo.features.disks.roster import DiskRoster
+    from dynamo.features.disks.start import find_disks
     from dynamo.features.multicore.log_relay import LogRelay
+    from dynamo.features.multicore.roster import Roster
     from dynamo.features.multicore.supervisor import STOP_S, HostSupervisor
 
+    if sys.platform != "linux" and config.node.disks:
+        raise ConfigError("node.disks", "needs Linux; run a node for each disk")
     if sys.platform != "linux":
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
-    supervisor = HostSupervisor(prepare(config, os.urandom), reactor, relay, run_in_pool(reactor))
+    disks, in_thread = find_disks(config), run_in_pool(reactor)
+    roster = Roster(config) if disks is None else DiskRoster(config, disks, reactor, in_thread)
+    supervisor = HostSupervisor(prepare(config, os.urandom), roster, reactor, relay, in_thread)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
     heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))

@@ -14,6 +14,7 @@ from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.session import Session
 from dynamo.client.threads import work_on
+from dynamo.features.disks.status_table import list_disks
 from dynamo.text.phrases import epoch, names, printable, span, spoken_count
 
 Json = Mapping[str, Any]
@@ -24,12 +25,13 @@ ASKED_AT_ONCE = 8
 MEMBER_ANSWER_S = 2.0
 
 _STATUSES = {"bad": BAD, "warn": WARN}
+_DISK_STATES = {"away": "is away", "joining": "gets its share", "leaving": "is being removed"}
 _RANKS = {"bad": 0, "warn": 1}
 
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
 """The state of a node that has a problem with this code."""
 
-_CAUSES = {"node_away": 0, **dict.fromkeys(SLOW_STATES, 1)}
+_CAUSES = {"node_away": 0, "disk_away": 0, **dict.fromkeys(SLOW_STATES, 1)}
 """Problems that cause most others, in the order in which they are told."""
 
 
@@ -122,6 +124,8 @@ def state_of(member: Json, away_s: float | None = None) -> str:
         return word if away_s is None else f"{word} for {span(away_s)}"
     if liveness == "suspect":
         return "does not answer"
+    if away := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
+        return f"{len(away)} of {spoken_count(len(member['disks']), 'disk')} away"
     if missing := _missing_processes(member):
         return f"{len(missing)} of {len(processes_of(member))} processes away"
     if refill:
@@ -139,7 +143,13 @@ def _joins(process: Json) -> bool:
 
 
 def _missing_processes(member: Json) -> list[str]:
-    return [process["name"] for process in processes_of(member) if process["liveness"] != "alive"]
+    """Return the processes that are away, except those of disks, which are named as such."""
+    disks = {disk["name"] for disk in member.get("disks", ())}
+    return [
+        process["name"]
+        for process in processes_of(member)
+        if process["liveness"] != "alive" and process["name"] not in disks
+    ]
 
 
 def belongs(member: Json) -> bool:
@@ -202,6 +212,9 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
         found.append(
             f"The process{'' if one else 'es'} {names(lacking)} {'is' if one else 'are'} away."
         )
+    for node, disk in list_disks(member for member in members if member["name"] not in away):
+        if words := _DISK_STATES.get(disk["state"]):
+            found.append(f"The disk {disk['folder'] or disk['name']} of {node} {words}.")
     if restoring:
         verb = "restores" if len(restoring) == 1 else "restore"
         found.append(f"{names(restoring)} still {verb} lost data.")

@@ -16,7 +16,7 @@ SECTIONS = {
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Copies elsewhere": ("backup", "mirror", "remote"),
     "Access": ("login", "key"),
-    "Nodes": ("init", "start", "invite", "expand", "ring", "wait", "unit", "demo"),
+    "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
@@ -27,6 +27,7 @@ MODULES = {
     "audit": "dynamo.features.audit.verb",
     "backup": "dynamo.features.backup.verbs.backup",
     "connect": "dynamo.features.s3.verbs.connect",
+    "disk": "dynamo.features.disks.verb",
     "key": "dynamo.features.access.verbs.key",
     "link": "dynamo.features.access.verbs.link",
     "mirror": "dynamo.features.mirrors.verbs.mirror",

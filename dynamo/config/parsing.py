@@ -95,6 +95,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     if isinstance(node["data_dir"], str | Path):
         check("node.data_dir", node["data_dir"])
         node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
+    node["disks"] = _read_folders(node.get("disks"), base)
     if access is not None and access not in _ACCESS:
         raise ConfigError("access", f"{shown(access)} is not a kind of access; use open or keys")
     for full in _PATHS:
@@ -140,6 +141,17 @@ def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
             entries = [given] if isinstance(given, str) else given
             sections[name][key] = [part for entry in entries for part in _split_entry(entry)]
     return read["access"]
+
+
+def _read_folders(given: object, base: Path) -> list[Path]:
+    """Return the folders of `node.disks`. One variable may hold them all, between commas."""
+    texts = [part.strip() for part in given.split(",")] if isinstance(given, str) else given or []
+    if not isinstance(texts, list | tuple) or not all(
+        isinstance(text, str | Path) and str(text) and RULES["node.data_dir"].accepts(text)
+        for text in texts
+    ):
+        raise refused("node.disks", given)
+    return [Path(os.path.abspath(base / text)) for text in texts]
 
 
 def _split_entry(entry: object) -> list[object]:

@@ -119,6 +119,11 @@ RULES: dict[str, Rule] = {
         "e.g. 4, or auto for one on each core",
         lambda value: 1 <= value <= PROCESSES_MAX,
     ),
+    "node.disks": Rule(
+        f"a list of up to {PROCESSES_MAX - 1} different folders (~ is not expanded)",
+        "e.g. [/mnt/disk1, /mnt/disk2]",
+        lambda value: len(set(value)) == len(value) < PROCESSES_MAX,
+    ),
     "node.compress": Rule("true or false", "one of these words"),
     "listen.api": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
     "listen.cluster": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),

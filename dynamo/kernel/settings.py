@@ -84,6 +84,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     processes: int = 1
     """The members that this host runs, each in a process of its own. `auto` is counted already."""
 
+    disks: tuple[Path, ...] = ()
+    """The folders in which this host looks for its disks. Each disk has a process."""
+
     compress: bool = False
     """True if new chunks are stored compressed where that saves an eighth."""
 

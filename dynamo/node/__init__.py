@@ -22,6 +22,7 @@ from dynamo.config.verbatim import note_verbatim
 from dynamo.features.multicore.other_parts import is_missed_by_others
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_folder
@@ -46,6 +47,7 @@ def makeNode(
     open_files: int = OPEN_FILES,
     preparation: Preparation | None = None,
     pauses: PauseDetector | None = None,
+    disks: HostDisks | None = None,
 ) -> Node:
     """Return a node that has not been started.
 
@@ -55,6 +57,7 @@ def makeNode(
     that take seconds, if possible in another thread. `open_files` is the number of files that this
     process may open. A member of a host gets the `preparation` that its supervisor has made.
     `pauses` notices that the process has stood still; by default the node has one of its own.
+    `disks` are those of its host.
     """
     preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_data_directory, preparation.config, reactor)
@@ -64,6 +67,7 @@ def makeNode(
         random_bytes=os.urandom,
         wall_clock=wall_clock,
         open_disk=open_disk,
+        disks=disks or HostDisks(),
         in_thread=aside,
         open_files=open_files,
         pauses=pauses or PauseDetector(reactor),

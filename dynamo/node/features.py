@@ -30,6 +30,8 @@ from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.http_client.own_ports import OwnPorts
 from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.disks.api import DisksApi
+from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
@@ -119,6 +121,8 @@ class Features:
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
+        # The secrets lie in the data directory of the host's first process.
+        self.disks = DiskService(kernel, (preparation.folder or config.node).data_dir)
         self.access = AccessControl(kernel, preparation)
 
     def start(self) -> None:
@@ -128,6 +132,7 @@ class Features:
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 tell_cluster(self._preparation)
             self.access.setup.start()
+            self.disks.start()
 
     async def stop(self) -> None:
         """End that work, and answer the clients that wait for changes."""
@@ -152,6 +157,7 @@ class Features:
         yield SettingsApi(coordinator).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app
+        yield DisksApi(self.disks).app
         yield from self.access.routes()
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 

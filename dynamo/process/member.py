@@ -9,14 +9,19 @@ from functools import partial
 from typing import Any
 
 import attrs
+from msgspec.structs import replace
 from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
+from dynamo.config import Config
 from dynamo.config.cores import find_own_core
+from dynamo.config.validation import MEMORY_BYTES_MIN
 from dynamo.errors import DynamoError
+from dynamo.features.disks.folders import require_label
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.member import Member, refuse_start
 from dynamo.features.multicore.ports import with_free_port
+from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.directory.opening import note_suspicion
 from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
 from dynamo.process.restart import RESTART_S, Restarter
@@ -33,7 +38,7 @@ def run() -> None:
         orders += decoder.feed(os.read(supervisor_messages.ORDERS, 65536) or sys.exit(1))
     start, *early = orders
     core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
-    if core is not None:
+    if core is not None and not start.disks:
         with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
             os.sched_setaffinity(0, {core})
     out = logging.LogPipe(supervisor_messages.LOG, is_private=start.is_log_private)
@@ -47,10 +52,24 @@ def run() -> None:
     reactor.run()  # type: ignore[attr-defined]
 
 
+def _configure(start: supervisor_messages.Start) -> Config:
+    """Return the configuration of this process. With disks, each has a part of the limits."""
+    host = start.host.config
+    if start.disks:
+        count = len({0, *(disk.index for disk in start.disks)})
+        memory = max(host.limits.memory_bytes, count * MEMORY_BYTES_MIN)
+        limits = replace(host.limits, memory_bytes=memory)
+        host = replace(host, node=replace(host.node, processes=count), limits=limits)
+    config = with_free_port(host, start.index)
+    if start.own_disk is None:
+        return config
+    return replace(config, node=replace(config.node, data_dir=start.own_disk.folder))
+
+
 def _start_member(
     start: supervisor_messages.Start, reactor: Any, decoder: supervisor_messages.Decoder
 ) -> Member:
-    config = with_free_port(start.host.config, start.index)
+    config = _configure(start)
     # The supervisor starts the process again, so it needs no command for that.
     restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
 
@@ -64,7 +83,10 @@ def _start_member(
 
     preparation = attrs.evolve(start.host, config=config)
     try:
-        node = make_real_node(config, reactor, damaged, preparation=preparation)
+        if start.own_disk is not None:
+            require_label(start.own_disk.folder, start.own_disk.id)
+        disks = HostDisks(start.disks)
+        node = make_real_node(config, reactor, damaged, preparation=preparation, disks=disks)
     except DynamoError as error:
         refuse_start(str(error))
     member = Member(node, start, reactor, decoder)

@@ -17,8 +17,8 @@ from tests.support.processes import ROOT
 from tests.support.routes import find_apis
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
-NEVER_DONE = {"remove_member"}
-"""Operations that cannot succeed in the cluster of the check, in which no node is dead."""
+NEVER_DONE = {"remove_member", "change_disks"}
+"""Operations that cannot succeed in the cluster of the check, which has no dead node or disk."""
 
 
 @pytest.fixture(scope="module")

@@ -147,7 +147,10 @@ def replace(session: Session, name: str) -> None:
     listen = ", ".join(f'{key}: "ADDRESS:{port}"' for key, port in ports.items())
     options = join(["--name", member["name"], "--set", f"node.zone={member['zone']}"])
     more = f"weight: {member['weight']}"
-    if (count := len(processes_of(member))) > 1:
+    if folders := [disk["folder"] for disk in member.get("disks", ()) if disk["folder"]]:
+        options = f"{options} {join(['--set', 'node.disks=' + ','.join(folders)])}"
+        more = f"{more}, disks: {json.dumps(folders, ensure_ascii=False)}"
+    elif (count := len(processes_of(member))) > 1:
         options, more = f"{options} --set node.processes={count}", f"{more}, processes: {count}"
     click.echo(
         f"""\
@@ -186,7 +189,8 @@ def _find(client: NodeClient, name: str) -> Json:
             host = printable(member["name"])
             raise Failure(
                 f"{printable(name)} is a process of {host}, and only a whole node can be named "
-                f"here. For fewer processes, lower node.processes on {host} and restart it.",
+                f"here. For fewer processes, lower node.processes on {host} and restart it. For "
+                "fewer disks, use `dynamo disk remove`.",
                 WRONG_USE,
             )
     known = names([member["name"] for member in members])

@@ -22,6 +22,7 @@ from dynamo.cli.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
 from dynamo.features.deliveries.status_table import print_deliveries
+from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
 
 ROWS_MAX = 20
@@ -64,6 +65,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     away = {name: now - since for name, since in away_since(problems).items()}
     slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
     _print_nodes(members, away, slow, everybody or processes, processes)
+    _print_disks(members, everybody)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
     sent = client.ask("GET", "/v1/deliveries", accept=(404,))
@@ -112,6 +114,15 @@ def _print_nodes(
     if hidden and well:
         verb = "is" if len(well) == 1 else "are"
         print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
+
+
+def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
+    """Print the table of disks. Of many it has only those that are not well."""
+    disks = list_disks(members)
+    shown = [d for d in disks if everybody or len(disks) <= ROWS_MAX or d[1]["state"] != "well"]
+    print_disks(shown)
+    if hidden := len(disks) - len(shown):
+        print_text(f"{spoken_count(hidden, 'disk is', 'disks are')} well (--all lists all disks)")
 
 
 def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:

@@ -1,6 +1,7 @@
 """A host with several processes: a supervisor, and one process for each member of the ring.
 
     supervisor.py, child.py   start the processes and keep them running
+    roster.py                 says which processes there are
     member.py                 obeys the supervisor in each process (`dynamo.process.member`)
     supervisor_messages.py    what the two sides say to each other
     log_relay.py              the log of all processes

@@ -70,12 +70,18 @@ class Child(ProcessProtocol):
     @property
     def is_serving(self) -> bool:
         """True if the member has started, and does not stop."""
-        return self.status is not None and not (self.is_finished or self.left or self.end)
+        is_ending = self.is_finished or self.has_order(supervisor_messages.Retire())
+        return self.status is not None and not (is_ending or self.left or self.end)
 
     @property
     def is_ready(self) -> bool:
         """True if the member can serve clients."""
         return self.is_serving and self.status is not None and self.status.why_not_ready is None
+
+    @property
+    def has_begun(self) -> bool:
+        """True once the process was told to start."""
+        return supervisor_messages.Start in self._orders
 
     def has_order(self, order: supervisor_messages.Order) -> bool:
         """Return True if this is the last order of its kind."""

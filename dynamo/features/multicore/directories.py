@@ -1,4 +1,5 @@
-"""The data directories of the further members of a host, which lie in that of the first.
+"""The data directories of the further members of a host, which lie in that of the first, or on
+disks.
 
 A directory is only deleted if other members have all its data. It may be a disk of its own, so its
 content goes first.
@@ -13,6 +14,7 @@ from itertools import count
 from pathlib import Path
 
 from dynamo.config.member_settings import member_directory
+from dynamo.features.multicore.other_parts import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.storage.disk.files import sync_directory
 from dynamo.kernel.storage.disk.set_aside import has_entries
@@ -24,7 +26,7 @@ KEPT = "removed"
 """The name of the folders in a directory with the data of members that were removed."""
 
 _FOLDERS = ("chunks", "store")
-_PARTS = (*_FOLDERS, "members", "members.new")
+_PARTS = (*_FOLDERS, "members", "members.new", OTHER_PARTS)
 """All that a further member stores in its directory."""
 
 

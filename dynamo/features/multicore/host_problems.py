@@ -32,6 +32,9 @@ OF_ONE_PROCESS = frozenset(
 OF_ANY_PROCESS = frozenset(
     (
         "disk_hangs",
+        "disk_slow",
+        "node_slow",
+        "processors_starved",
         "disk_full",
         "disk_fills",
         "task_paused",
@@ -40,6 +43,7 @@ OF_ANY_PROCESS = frozenset(
         "many_versions",
         "tombstones_wait",
         "processes_unused",
+        "disks_unequal",
     )
 )
 """Problems that a host has once, and that perhaps only one of its processes knows of."""

@@ -28,7 +28,8 @@ from dynamo.features.multicore.supervisor_messages import Decoder, Start
 from dynamo.http.client_ports import ClientPorts
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of
-from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.kernel.ring.layout.layout import Layout, on_host
 from dynamo.kernel.storage.directory.identity import OutOfRing
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.ops.problems.rules.snapshot import Problem
@@ -39,6 +40,9 @@ LOOK_S = 0.1
 While it does, it reports after each of its regular checks."""
 
 LOOK_MAX_S = 5.0
+
+DRAIN_S = 2.0
+"""Seconds in which the clients of a process that ends move to the others."""
 
 log = logging.make_logger()
 
@@ -86,7 +90,7 @@ class Member:
         self._may_stop: Deferred[None] = Deferred()
         self._timer: IDelayedCall | None = None
         self._pause_s = LOOK_S
-        self._is_stopping = False
+        self._is_stopping = self._is_retiring = False
         self._joining_in: int | None = None
         """The version of the last layout in which this member was joining."""
         self._token = start.token
@@ -131,6 +135,10 @@ class Member:
             logging.note_relay_error(order.why)
         elif isinstance(order, supervisor_messages.Stop):
             self._may_stop.callback(None)
+        elif isinstance(order, supervisor_messages.DiskNews):
+            self._node.kernel.env.disks.listed = order.listed
+        elif isinstance(order, supervisor_messages.Retire):
+            self._retire()
         elif isinstance(order, supervisor_messages.Listen) and not self._is_stopping:
             ports = self._node.client_ports
             try:
@@ -163,8 +171,9 @@ class Member:
         if why is None and self._receiver is None:
             self._begin_passing()
         port = self._config.listen.cluster.port
-        in_ring = self._find_in_ring(node.kernel.storage.layout_store.layout)
-        _report(supervisor_messages.ProcessStatus(why, node.client_ports.is_open, port, in_ring))
+        layout, is_open = node.kernel.storage.layout_store.layout, node.client_ports.is_open
+        in_ring, disks = self._find_in_ring(layout), self._find_disks(layout)
+        _report(supervisor_messages.ProcessStatus(why, is_open, port, in_ring, disks))
         self._pause_s = LOOK_S if why is None else min(self._pause_s * 1.05, LOOK_MAX_S)
         self._look_in(None if why is None else self._pause_s)
 
@@ -187,6 +196,10 @@ class Member:
         names, host = layout.names(), self._config.node.host
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
+    def _find_disks(self, layout: Layout) -> tuple[HostDisk, ...]:
+        own = on_host((*layout.second_members, *layout.members), self._config.node.host)
+        return tuple(HostDisk(index_of(m.name), m.size, m.place) for m in own if m.size)
+
     def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
         # If a join is called off, the old owners have all files, because writes went to both.
         is_called_off = self._joining_in == layout.version - 1
@@ -204,7 +217,18 @@ class Member:
         storage, view = self._node.kernel.storage, self._node.kernel.cluster.view
         layout = storage.layout_store.layout
         self._report_left(layout, storage.records, has_handed_over=view.has_handed_over)
-        self._reactor.stop()
+        self._retire()
+
+    def _retire(self) -> None:
+        """End the process while the host goes on, so that no client's request is cut off."""
+        ports = self._node.client_ports
+        if not (self._is_retiring or self._is_stopping):
+            self._is_retiring = True
+            # Without disks, only processes that take no clients end alone.
+            has_disks = bool(self._node.kernel.env.disks.listed)
+            ports.close()
+            drained = Deferred.fromCoroutine(ports.drain(DRAIN_S if has_disks else 0.0))
+            drained.addCallback(lambda _: self._is_stopping or self._reactor.stop())
 
     def _shut_down(self) -> Deferred[None]:
         self._is_stopping = True

@@ -49,8 +49,10 @@ def write_note(config: Config, layout: Layout) -> None:
 
 
 def is_missed_by_others(config: Config) -> bool:
-    """Return True if another process has noted that this one has the only copies of files."""
+    """Return True if a note says that this process has the only copies of files."""
     node = config.node
+    if node.process and _read_note(node.data_dir):
+        return True  # On a disk, its own note is the only one nearby.
     first = node.data_dir.parent if node.process else node.data_dir
     folders = (member_directory(first, index) for index in range(PROCESSES_MAX))
     return any(node.name in _read_note(folder) for folder in folders)

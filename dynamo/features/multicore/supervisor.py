@@ -21,10 +21,10 @@ from twisted.python.failure import Failure
 
 from dynamo import log as logging
 from dynamo.config.first_start import Preparation
-from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import Child
 from dynamo.features.multicore.log_relay import LogRelay
+from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.worker_threads import Run
 
@@ -49,21 +49,27 @@ a part of the clients. Looks are counted, not seconds, because the whole machine
 STOP_S = 15.0
 """Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
 
+KILLED_S = 3.0
+"""Seconds for which a stop waits for processes that were killed. One whose disk hangs may stay."""
+
 log = logging.make_logger()
 
 
 class HostSupervisor(Service):
     """The processes of a host, as a Twisted service. `in_thread` runs calls in another thread."""
 
-    def __init__(self, host: Preparation, reactor: Any, relay: LogRelay, in_thread: Run) -> None:
-        self._host, self._node = host, host.config.node
+    def __init__(
+        self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Run
+    ) -> None:
+        self._host, self._node, self._roster = host, host.config.node, roster
+        roster.on_change = self._steer
         self._reactor, self._relay, self._in_thread = reactor, relay, in_thread
         self._children: dict[int, Child] = {}
         self._began: dict[int, float] = {}
         self._ends: dict[int, int] = {}
         """By index, how often in a row a process has ended."""
-        self._tried: set[int] = set()
-        """The indexes of all processes that this run has started."""
+        self._held: set[int] = set()
+        """The indexes of the processes that must not start now, for a pause or for good."""
         self._claims: list[socket.socket] = []
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
@@ -78,25 +84,22 @@ class HostSupervisor(Service):
 
     def startService(self) -> None:
         super().startService()
-        listen, node = self._host.config.listen, self._node
+        listen = self._host.config.listen
         for address in filter(None, (listen.api, listen.s3, listen.admin)):
             try:
                 self._claims.append(ports.claim(address))
             except OSError as error:
                 self._refuse(f"{address} cannot be opened ({error.strerror}).")
                 return
-        for index in sorted({*range(node.processes), *directories.find_used(node.data_dir)}):
-            self._tried.add(index)
-            if index and directories.is_handed_over(member_directory(node.data_dir, index)):
-                self._clear(index, has_handed_over=True)
-            else:
-                self._spawn(index)
+        self._roster.start()
+        self._steer()
         self._look()
 
     def stopService(self) -> Deferred[None]:
         super().stopService()
         self._stopped = stopped = Deferred[None]()
         self._cancel_timers()
+        self._roster.stop()
         self._relay.least = LogLevel.warn  # Each process would tell that each other one stops.
         for child in self._children.values():
             child.signal(signal.SIGTERM)
@@ -114,9 +117,30 @@ class HostSupervisor(Service):
         return None if None in whys else whys[0]
 
     def _entries(self) -> list[Child]:
-        """Return the running processes that may take clients. Those above the count only leave."""
-        count = self._node.processes
-        return [c for index, c in sorted(self._children.items()) if index < count and c.is_serving]
+        """Return the running processes that may take clients."""
+        entries = self._roster.entries()
+        return [c for i, c in sorted(self._children.items()) if i in entries and c.is_serving]
+
+    def _begin(self, index: int) -> None:
+        """Start a process, or go on with the deletion of its directory."""
+        if not index:
+            self._spawn(index)
+            return
+
+        def looked(is_handed_over: bool) -> None:
+            if is_handed_over and self.running:
+                self._clear(index, has_handed_over=True)
+            elif self.running:
+                self._held.discard(index)
+                self._spawn(index)
+
+        self._held.add(index)
+        look = partial(directories.is_handed_over, self._roster.directory(index))
+        self._in_thread(look).addCallback(looked)
+
+    def _release(self, index: int) -> None:
+        self._held.discard(index)
+        self._steer()
 
     def _spawn(self, index: int) -> None:
         child = self._children[index] = Child(index, self._relay, self._changed)
@@ -129,7 +153,7 @@ class HostSupervisor(Service):
 
     def _changed(self, child: Child) -> None:
         if child.end:
-            del self._children[child.index]
+            self._children.pop(child.index, None)
             if self.running:
                 self._ended(child)
         self._steer()
@@ -143,22 +167,29 @@ class HostSupervisor(Service):
         if not self.running:
             self._end_if_stopped()
             return
-        first = self._children.get(0)
+        self._roster.observe(self._children)
+        first, wanted, disks = self._children.get(0), self._roster.wanted(), self._roster.disks()
         # If the first member refuses the data directory, the others must not have touched it.
         is_checked = self._has_started or (first is not None and first.status is not None)
         for child in children:
-            if is_checked or child is first:
+            index = child.index
+            if index not in wanted and (child.is_finished or not child.has_begun):
+                child.signal(signal.SIGKILL)  # Its disk is gone, so it has nothing to close.
+            elif index not in wanted:
+                child.order(supervisor_messages.Retire())
+            elif child.has_begun:
+                child.order(supervisor_messages.DiskNews(disks))
+            elif is_checked or child is first:
+                own, is_private = self._roster.own_disk(index), logging.is_private()
                 child.order(
                     supervisor_messages.Start(
-                        self._host, child.index, logging.is_private(), self._token
+                        self._host, index, is_private, self._token, disks, own
                     )
                 )
         self._share_clients()
-        # The ring may have members of this host whose directories are lost. They have to leave too.
-        named = {index for c in children if c.status is not None for index in c.status.in_ring}
-        for index in sorted(named - self._tried):
-            self._tried.update(named)
-            self._spawn(index)
+        for index in sorted(wanted):
+            if self.running and index not in self._children and index not in self._held:
+                self._begin(index)
         self._note_start()
 
     def _share_clients(self) -> None:
@@ -167,13 +198,14 @@ class HostSupervisor(Service):
         if not self._is_patience_over:
             if entries and "together" not in self._timers:
                 self._later("together", TOGETHER_S, self._end_patience)
-            if sum(child.is_ready for child in entries) < self._node.processes:
+            if sum(child.is_ready for child in entries) < len(self._roster.entries()):
                 return
             self._is_patience_over = True
         listening = [
             child for child in entries if child.has_order(supervisor_messages.Listen(True))
         ]
-        wanted = [child for child in entries if child.is_ready] or listening or entries[:1]
+        ready, spare = [child for child in entries if child.is_ready], self._roster.spare_entries()
+        wanted = [c for c in ready if c.index not in spare] or ready or listening or entries[:1]
         is_open = any(child.status is not None and child.status.is_listening for child in wanted)
         for child in wanted:
             child.order(supervisor_messages.Listen(True))
@@ -188,7 +220,7 @@ class HostSupervisor(Service):
     def _note_start(self) -> None:
         entries = self._entries()
         told = [child.status for child in entries if child.status is not None]
-        if self._has_started or len(told) < self._node.processes:
+        if self._has_started or not self._roster.required <= {child.index for child in entries}:
             return
         if any(status.is_listening for status in told):
             self._has_started = True
@@ -196,7 +228,7 @@ class HostSupervisor(Service):
             self.on_started()
 
     def _greet(self, cluster_ports: list[int]) -> None:
-        count = self._node.processes
+        count = len(cluster_ports)
         if count > 1:
             log.info(
                 "{node} runs {count} processes. Other nodes must reach them by TCP and UDP on "
@@ -205,48 +237,47 @@ class HostSupervisor(Service):
                 count=count,
                 ports=", ".join(map(str, cluster_ports)),
             )
-        for index in sorted(self._tried - set(range(count))):
-            log.info(
-                "node.processes is {count}, so process {number} only runs until it has handed over "
-                "its data.",
-                count=count,
-                number=index + 1,
-            )
+        for sentence in self._roster.describe_leaving():
+            log.info("{sentence}", sentence=sentence)
 
     def _ended(self, child: Child) -> None:
-        index, number = child.index, child.index + 1
+        index, process = child.index, self._roster.describe(child.index)
+        if child.left is None and index not in self._roster.wanted():
+            return
+        self._held.add(index)
         if child.left is not None:
             if index == 0:
                 self.on_left()
-            elif child.left.is_host_in_ring or not self._has_started:
+            elif child.left.is_host_in_ring or not self._has_started or child.status is None:
                 self._clear(index, child.left.has_handed_over)
             return
         if self._reactor.seconds() - self._began[index] > CALM_S:
             self._ends.pop(index, None)
         ends = self._ends[index] = self._ends.get(index, 0) + 1
-        if not self._has_started and (child.refusal or ends >= START_TRIES):
-            self._refuse(child.refusal or f"Process {number} has ended {child.end}.")
-            return
+        if child.refusal or ends >= START_TRIES:
+            why = child.refusal or f"{process} has ended {child.end}."
+            if not self._has_started and self._roster.is_vital(index):
+                self._refuse(why)
+                return
+            self._roster.note_refusal(index, why)
         pause_s = PAUSES_S[min(ends, len(PAUSES_S)) - 1]
         log.error(
-            "Process {number} {what} It starts again {when}.",
-            number=number,
+            "{process} {what} It starts again {when}.",
+            process=process,
             what=f"cannot start: {child.refusal}" if child.refusal else f"has ended {child.end}.",
             when=f"in {pause_s:g} s" if pause_s else "now",
         )
-        self._later(index, pause_s, partial(self._spawn, index))
+        self._later(index, pause_s, partial(self._release, index))
 
     def _clear(self, index: int, has_handed_over: bool) -> None:
         """Empty the directory of a member that has left. Start a new one if the host needs it."""
-        folder, is_needed = (
-            member_directory(self._node.data_dir, index),
-            index < self._node.processes,
-        )
+        folder, is_needed = self._roster.directory(index), index in self._roster.required
 
         def cleared(kept: object) -> None:
             if kept is None:
-                text = "Process {number} has handed over its data, and {folder} is deleted."
-                log.info(text, number=index + 1, folder=folder)
+                text = "Process {number} has handed over its data, and {folder} is {what}."
+                what = "deleted" if self._roster.own_disk(index) is None else "emptied"
+                log.info(text, number=index + 1, folder=folder, what=what)
             else:
                 log.warn(
                     "The member of process {number} is no longer in the ring. Its data is kept in "
@@ -254,14 +285,15 @@ class HostSupervisor(Service):
                     number=index + 1,
                     folder=kept,
                 )
-            if is_needed and self.running:
-                self._spawn(index)
+            self._roster.note_emptied(index)
+            self._release(index)
 
         def failed(failure: Failure) -> None:
             why = f"{folder} cannot be emptied ({failure.getErrorMessage()})."
             if is_needed and not self._has_started:
                 self._refuse(why)
             else:
+                self._roster.note_refusal(index, why)
                 log.error("{why} The next start of this node tries again.", why=why)
 
         clear = directories.delete if has_handed_over else directories.set_aside
@@ -287,6 +319,11 @@ class HostSupervisor(Service):
         for child in self._children.values():
             log.error("Process {number} does not stop, so it is killed.", number=child.index + 1)
             child.signal(signal.SIGKILL)
+        self._later("killed", KILLED_S, self._give_up)
+
+    def _give_up(self) -> None:
+        self._children.clear()
+        self._end_if_stopped()
 
     def _end_if_stopped(self) -> None:
         if self._stopped is not None and not self._children:

@@ -10,17 +10,29 @@ from __future__ import annotations
 import pickle
 import struct
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import attrs
 
 from dynamo.config.first_start import Preparation
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Problem
 
 ORDERS, LOG, REPORTS = 0, 2, 3
 """The descriptors of the pipes in the process."""
 
 _LENGTH = struct.Struct("!I")
+
+
+@attrs.frozen
+class OwnDisk:
+    """The disk on which a process has its data directory."""
+
+    folder: Path
+
+    id: str
+    """The id that its label must have."""
 
 
 @attrs.frozen
@@ -34,6 +46,23 @@ class Start:
 
     token: str
     """A random text in the names of the sockets between the processes."""
+
+    disks: tuple[HostDisk, ...] = ()
+    """The disks of the host."""
+
+    own_disk: OwnDisk | None = None
+
+
+@attrs.frozen
+class DiskNews:
+    """The disks of the host, after each change."""
+
+    listed: tuple[HostDisk, ...]
+
+
+@attrs.frozen
+class Retire:
+    """The order to let the clients move to the other processes, and to end."""
 
 
 @attrs.frozen
@@ -66,6 +95,9 @@ class ProcessStatus:
     in_ring: frozenset[int]
     """The indexes of the host's members that are in the ring."""
 
+    ring_disks: tuple[HostDisk, ...] = ()
+    """Those of them that the ring takes for disks."""
+
 
 @attrs.frozen
 class CannotStart:
@@ -89,7 +121,7 @@ class Finished:
     """The process stops, and has answered its last client."""
 
 
-Order = Start | Listen | LogFault | Stop
+Order = Start | DiskNews | Retire | Listen | LogFault | Stop
 Report = ProcessStatus | CannotStart | Left | Finished
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from twisted.internet.defer import maybeDeferred
 
+from dynamo.errors import StorageFault
 from dynamo.http.listening import within
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -80,7 +82,8 @@ class Kernel:
         cluster.view.stop()
         self.env.pauses.stop()
         await maybeDeferred(self._gossip_port.stopListening)
-        await self.replica.reserver.close()
+        with suppress(StorageFault):  # A node whose disk is gone has to end too.
+            await self.replica.reserver.close()
         await storage.disk.stop_reading()
         await storage.committer.close()
         cluster.peer_agent.close()

@@ -18,13 +18,13 @@ from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import (
+    DISK_SIZES,
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
     RESERVED_DOTS,
     UNKNOWN,
     decode_version,
 )
-from dynamo.kernel.wire.protocol import TWIN_TRIES as DISK_SIZES
 from dynamo.log import make_logger
 
 log = make_logger()

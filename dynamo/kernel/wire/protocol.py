@@ -36,6 +36,9 @@ BRIEF_READS = TWIN_TRIES
 AUDITS_AND_TRACES = TWIN_TRIES
 """A member can be asked for its audit log, and for the requests of its clients."""
 
+DISK_SIZES = TWIN_TRIES
+"""The members of a ring may have sizes, by which hosts divide their partitions."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

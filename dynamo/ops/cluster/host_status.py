@@ -49,9 +49,15 @@ def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
         round_trip=max(_known(each.round_trip for each in processes), default=None),
         sync=max(_known(each.sync for each in processes), default=None),
         refill=_add_refills(_known(each.refill for each in processes)),
-        disk=_add_disks(_known(each.disk for each in processes)),
+        disk=_add_disks(_known(each.disk for each in _storing(processes))),
         traffic=_add_traffic(_known(each.traffic for each in processes)),
     )
+
+
+def _storing(processes: Sequence[MemberStatus]) -> Sequence[MemberStatus]:
+    """Return the processes without a first one whose data directory is none of the disks."""
+    disks = processes[0].disks
+    return processes[1:] if disks and all(disk.index for disk in disks) else processes
 
 
 def _known(values: Iterable[T | None]) -> list[T]:

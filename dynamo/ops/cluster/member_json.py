@@ -9,8 +9,9 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.kernel.hosts import index_of
+from dynamo.kernel.hosts import index_of, member_name
 from dynamo.kernel.interfaces import Liveness, MemberStatus
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -66,21 +67,71 @@ class ProcessJson(msgspec.Struct):
     """Seconds that its disk usually needs to make a write durable."""
 
 
+class DiskJson(msgspec.Struct):
+    """A disk of a node."""
+
+    name: str
+    """The name of its process."""
+
+    folder: str | None
+    """None if the node has lost its list of disks, and has not found this one."""
+
+    state: Literal["well", "joining", "leaving", "restoring", "away"]
+    fault: str | None
+    """Why it cannot be used, such as "is read-only"."""
+
+    size: int
+    """The bytes of its file system. While that is not known, those by which it has its share."""
+
+    free: int | None
+    objects: int | None
+    partitions: int
+
+
 class MemberJson(ProcessJson):
     """A node, with the sums of its processes."""
 
     processes: list[ProcessJson] | UnsetType = UNSET
     """Only if it has several."""
 
+    disks: list[DiskJson] | UnsetType = UNSET
+    """Only if it lists disks."""
+
 
 def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
     """Return a node as it is sent to clients. If it has several processes, they are listed."""
     parts = [member_json(process, ring) for process in processes]
-    if len(parts) == 1 and not index_of(processes[0].name):
+    first = processes[0]
+    if len(parts) == 1 and not (index_of(first.name) or first.disks):
         return MemberJson(*msgspec.structs.astuple(parts[0]))
     whole = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
     whole.partitions, whole.processes = sum(part.partitions for part in parts), parts
+    by_name = {part.name: part for part in parts}
+    named = {member_name(first.name, disk.index): disk for disk in first.disks}
+    whole.disks = [_disk_json(n, disk, by_name.get(n), ring) for n, disk in named.items()] or UNSET
     return whole
+
+
+def _disk_json(name: str, disk: HostDisk, process: ProcessJson | None, ring: Ring) -> DiskJson:
+    is_up = process is not None and process.liveness in ("alive", "suspect")
+    is_in_use = any(m.name == name and m.size == disk.size for m in ring.members)
+    shown = DiskJson(
+        name, disk.folder or None, "well", disk.fault or None, disk.size, None, None, 0
+    )
+    if disk.state != "stays":
+        shown.state = "leaving"
+    elif disk.fault or (ring.has_member(name) and not is_up):
+        shown.state = "away"
+    elif not is_in_use:
+        shown.state = "joining"
+    elif process is not None and process.refill is not None:
+        shown.state = "restoring"
+    if process is not None:
+        shown.partitions = process.partitions
+        if process.disk is not None:
+            shown.size, shown.free = process.disk.size, process.disk.free
+            shown.objects = process.objects
+    return shown
 
 
 def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:

@@ -99,7 +99,7 @@ class RingChangeJson(msgspec.Struct):
     joining: list[str]
     leaving: list[str]
     regrouping: list[str]
-    """Nodes that get another number of processes."""
+    """Nodes without disks that get another number of processes."""
 
     waits_for: list[str]
     """Sentences that say what holds the change up."""
@@ -303,12 +303,15 @@ def change_json(
     before = layout.members if layout.stage == "coming" else layout.second_members
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
     waits, missing = changing.layouts.waits_for(), hosts_of(changing.layouts.missing_members())
+    with_disks = {host_of(member.name) for member in layout.next_members if member.size}
     return RingChangeJson(
         layout=layout.version,
         stage=layout.stage,
         joining=[host for host in coming if host not in going],
         leaving=[host for host in going if host not in coming],
-        regrouping=[host for host, names in coming.items() if going.get(host, names) != names],
+        regrouping=[
+            h for h, ns in coming.items() if going.get(h, ns) != ns and h not in with_disks
+        ],
         waits_for=waits if missing else [*waits, *underway.waits_for],
         missing=missing,
         transfers=[

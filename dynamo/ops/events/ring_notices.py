@@ -81,12 +81,15 @@ class RingNotices:
         old, new = _by_host(self._settled), _by_host(members)
         gone = sorted(old.keys() - new.keys())
         changed = sorted(n for n in new.keys() & old.keys() if new[n] != old[n])
+        with_disks = tuple(name for name in changed if any(member.size for member in new[name]))
+        changed = [name for name in changed if name not in with_disks]
         return MembersChange(
             joined=tuple(sorted(new.keys() - old.keys())),
             left=tuple(name for name in gone if name not in self._dead),
             removed=tuple(name for name in gone if name in self._dead),
             resized=tuple(name for name in changed if new[name][0] != old[name][0]),
             regrouped=tuple(name for name in changed if new[name][0] == old[name][0]),
+            with_disks=with_disks,
         )
 
 
@@ -104,6 +107,9 @@ class MembersChange:
 
     regrouped: tuple[str, ...] = ()
     """Nodes of which only the number of processes changes."""
+
+    with_disks: tuple[str, ...] = ()
+    """Nodes with disks that change."""
 
 
 _CHANGES = (
@@ -126,6 +132,10 @@ _CHANGES = (
     (
         ("regrouping", "changes its number of processes", "change their numbers of processes"),
         ("regrouped", "has its new number of processes", "have their new numbers of processes"),
+    ),
+    (
+        ("resizing", "moves data between disks", "move data between disks"),
+        ("resized", "uses its disks as they are listed", "use their disks as they are listed"),
     ),
 )
 """For each field of `MembersChange`, the kind and the words during and after the change."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container, Iterable
 
 import attrs
@@ -12,10 +13,11 @@ from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.hosts import by_host, host_of, member_name
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.log import write_error
@@ -94,6 +96,8 @@ class Examiner:
             look_at_members(self._view, self._defaults),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
             unused_processes=self._view.why_fewer_processes(),
+            disks=self._disks(),
+            process_room=self._process_room(),
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),
@@ -135,8 +139,10 @@ class Examiner:
         waited = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
         space, pace, node = health.space, self._room.pace, self._config.node
         free = usable_bytes(space) if space else 0
+        is_listed = bool(self._kernel.env.disks.listed)
         return DiskState(
             where=str(node.data_dir),
+            is_listed=is_listed,
             faults=health.failing,
             silent_s=waited if waited >= HANGS_S else 0.0,
             full=health.full,
@@ -144,13 +150,27 @@ class Examiner:
             pace_known_s=pace.known_s if pace else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
             free=free,
-            stored=self._records.totals()[1] * node.processes if space else 0,
+            stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
             restored=health.restored,
             damaged=corruption_repair.progress()[1],
             lost=corruption_repair.unrecoverable_count,
             set_aside=health.set_aside,
             limit=health.limit,
         )
+
+    def _disks(self) -> dict[str, HostDisk]:
+        peers = self._view.peers.by_name.items()
+        hosts = {name: peer.info.disks for name, peer in peers if peer.is_running and peer.info}
+        hosts[host_of(self._view.name)] = self._kernel.env.disks.listed
+        return {member_name(host, d.index): d for host, disks in hosts.items() for d in disks}
+
+    def _process_room(self) -> tuple[int, ...]:
+        view, spaces = self._view, [self._disk.health.space]
+        names = () if self._kernel.env.disks.listed else view.layout.members_of(view.name)
+        peers = filter(None, map(view.peers.by_name.get, names))
+        spaces += [peer.info.disk for peer in peers if peer.info is not None]
+        users = Counter(space.id for space in spaces if space is not None)
+        return tuple(space.size // users[space.id] for space in spaces if space is not None)
 
     def _neighbours(self) -> Iterable[Neighbour]:
         now, wall = self._clock.seconds(), self._wall_clock()

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, spoken_process
+from dynamo.kernel.hosts import host_of, index_of, spoken_process
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
@@ -135,6 +135,8 @@ class SelfCheck:
         known = view.peers.by_name
         others = (name for name in view.ring.members_of(host_of(view.name)) if name != view.name)
         absent = [n for n in others if n not in known or not known[n].health.is_greeted]
+        dead = {disk.index for disk in self.kernel.env.disks.listed if disk.fault}
+        absent = [name for name in absent if index_of(name) not in dead]
         self._was_whole = not absent
         return absent
 

@@ -132,6 +132,8 @@ class RoomWatch:
         members = view.members()
         # A process that is away has its part on the disk of which the others tell.
         of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
+        for host in {host_of(member.name) for member in view.ring.members if member.size}:
+            of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
         for member in members:
             disk = member.disk or of_hosts.get(host_of(member.name))
             if disk is not None and member.name in owned:

@@ -14,13 +14,19 @@ const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "s
 /** Return how a member is slow, or undefined if it is not. */
 const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
 
+/** Return how many disks of a node cannot be used. */
+const missingDisks = ({disks = []}) => disks.filter(disk => disk.state === "away").length;
+
+/** Return true if a disk has little room left. */
+export const isNearlyFull = disk => disk?.free != null && disk.free < disk.size * NEARLY_FULL;
+
 /** Return the kind of a member's state, one of `RANKS`. */
 export function kindOf(member) {
   if (member.liveness === "dead" || member.liveness === "left") return "away";
   if (member.liveness === "suspect") return "silent";
-  if (missingProcesses(member)) return "partial";
+  if (missingDisks(member) || missingProcesses(member)) return "partial";
   if (slownessOf(member)) return "slow";
-  if (member.disk && member.disk.free < member.disk.size * NEARLY_FULL) return "full";
+  if ([member.disk, ...(member.disks ?? [])].some(isNearlyFull)) return "full";
   if (member.refill) return "restoring";
   return member.role === "active" ? "well" : member.role;
 }
@@ -35,7 +41,8 @@ const WORDS = {
     return since ? `${word} for ${secondsSince(since)}` : word;
   },
   silent: () => "does not answer",
-  partial: member => `${missingProcesses(member)} of ${member.processes.length} processes away`,
+  partial: member => (missingDisks(member) ? `${missingDisks(member)} of ${member.disks.length} disks away`
+    : `${missingProcesses(member)} of ${member.processes.length} processes away`),
   slow: slownessOf,
   full: () => "disk nearly full",
   restoring: () => "restores its data",

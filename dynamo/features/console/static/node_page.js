@@ -4,6 +4,7 @@ import {cluster, memberNamed} from "./cluster_state.js";
 import {count, duration, percent, size, time, wait} from "./format.js";
 import {happenedList} from "./happened.js";
 import {isAway, kindOf, wordsOf} from "./member_state.js";
+import {disksCard} from "./node_disks.js";
 import {askNode, backgroundWork, repairState} from "./node_work.js";
 import {planChange} from "./ring_change.js";
 import {consoleOf} from "./seen_by.js";
@@ -39,7 +40,7 @@ export function show([name]) {
     <div class="node-page">
       <section class="card" aria-labelledby="about-title"><h2 id="about-title">Facts</h2>${facts(member)}</section>
       <div class="column">
-        ${member.processes ? processes(member) : nothing}
+        ${member.disks ? disksCard(member) : member.processes ? processes(member) : nothing}
         ${name === cluster.node ? html`${backgroundWork()}${repairState()}` : elsewhere(member)}
         <section class="card" aria-labelledby="events-title"><h2 id="events-title">What happened to it</h2>${happenedList(events)}</section>
       </div>

@@ -24,8 +24,7 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_with_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
-from dynamo.kernel.wire.protocol import TWIN_TRIES as DISK_SIZES
+from dynamo.kernel.wire.protocol import DISK_SIZES, HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_names
 
 GATHER_S = 15.0

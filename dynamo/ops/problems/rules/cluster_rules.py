@@ -139,12 +139,15 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
     start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
     ports = spoken_names(blocked.values())
     opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
-    lacking = by_host(seen.silent_processes)
+    lacking = by_host(name for name in seen.silent_processes if name not in seen.disks)
+    disks = by_host(name for name in seen.silent_processes if name in seen.disks)
+    mount = Remedy(f"Mount or repair the missing disks of {spoken_names(disks)}.")
     ways = (
         (speed_up(seen), seen.slow),
         (start, down),
         (opening, blocked),
         (look_at_log(lacking), lacking),
+        (mount, disks),
     )
     return tuple(remedy for remedy, nodes in ways if nodes)
 

@@ -28,9 +28,13 @@ def disk_problems(seen: Snapshot) -> Iterator[Problem]:
     yield from _set_aside(seen)
 
 
+def _the_disk(disk: DiskState, me: str) -> str:
+    return f"The disk {disk.where} of {me}" if disk.is_listed else f"The disk of {me}"
+
+
 def _failures(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
-    means = f"{me} cannot store anything."
+    means = f"{me} cannot store anything{' on it' * disk.is_listed}."
     if seen.neighbours:
         means += " Other nodes keep its writes meanwhile."
     repair = Remedy(
@@ -41,18 +45,21 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
         f"If the disk is broken, stop {me}, copy what can be read of its data directory to a new "
         "disk, and start it there. It repairs what is damaged. Keep the old disk until then."
     )
+    look = Remedy("Look for disk errors in the system's log.", "dmesg | tail")
+    # For one of several disks, `disk_away` says how to replace it.
+    remedies = (look,) if disk.is_listed else (repair, move)
+    severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
-        says = f"The disk of {me} fails: {fault}"
-        yield Problem("disk_fails", "bad", me, says, means, (repair, move), stops=True)
+        says = f"{_the_disk(disk, me)} fails: {fault}"
+        yield Problem("disk_fails", severity, me, says, means, remedies, stops=True)
     if disk.silent_s:
-        says = f"The disk of {me} does not answer."
-        look = Remedy("Look for disk errors in the system's log.", "dmesg | tail")
-        yield Problem("disk_hangs", "bad", me, says, means, (look,), stops=True)
+        says = f"{_the_disk(disk, me)} does not answer."
+        yield Problem("disk_hangs", severity, me, says, means, (look,), stops=True)
 
 
 def _room_problems(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
-    make_room = Remedy("Make room, or add a node.", f"df -h '{disk.where}'")
+    make_room = Remedy("Make room, or add a disk or a node.", f"df -h '{disk.where}'")
     if disk.limit:
         means = f"{disk.limit} {me} stores no new files. It still reads and deletes."
         more = Remedy(
@@ -64,10 +71,10 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
         )
     elif disk.full:
         means = (
-            f"{me} stores no new files. It still reads and deletes, because it has reserved room "
-            "for that."
+            f"{me} stores no new files{' on it' * disk.is_listed}. It still reads and deletes, "
+            "because it has reserved room for that."
         )
-        says = f"The disk of {me} is full."
+        says = f"{_the_disk(disk, me)} is full."
         yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
     elif says := _early_warning(disk, me):
         yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
@@ -79,10 +86,10 @@ def _early_warning(disk: DiskState, me: str) -> str:
     if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)
         soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")
-        return f"The disk of {me} will be full in {soon} if it goes on like this."
+        return f"{_the_disk(disk, me)} will be full in {soon} if it goes on like this."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
-        return f"The disk of {me} has only {spoken_size(disk.free)} left for new files."
+        return f"{_the_disk(disk, me)} has only {spoken_size(disk.free)} left for new files."
     return ""
 
 

@@ -1,4 +1,5 @@
-"""Hosts with several processes: they count as one node, and a missing process is a problem.
+"""Hosts with several processes: they count as one node, and a missing process or disk is a
+problem.
 
 All other rules know only nodes. So a host that is away is one problem, however many processes it
 has.
@@ -6,14 +7,19 @@ has.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from shlex import quote
 
 import attrs
 
 from dynamo.kernel.hosts import by_host, host_of, index_of
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import speed_up
-from dynamo.text.phrases import spoken_names
+from dynamo.text.phrases import spoken_names, spoken_size
+
+UNEQUAL = 1.25
+"""The factor by which the room of a node's processes may differ without a problem."""
 
 
 def with_hosts(seen: Snapshot) -> Snapshot:
@@ -56,9 +62,12 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each host that is up and lacks processes. `seen` has all members."""
     if seen.unused_processes:
         means = "No file is affected, but the node is slower than it could be."
+        if seen.disk.is_listed:
+            means = "No file is affected, but the cluster has less room than it could have."
         yield Problem("processes_unused", "note", seen.name, seen.unused_processes, means)
     named = {other.name: other for other in seen.neighbours}
-    missing = (n for n in seen.silent_processes if n in named)
+    yield from _disk_problems(seen, named)
+    missing = (n for n in seen.silent_processes if n in named and n not in seen.disks)
     for host, names in by_host(n for n in missing if _is_out(named[n])).items():
         count = sum(host_of(n) == host and _belongs(each) for n, each in named.items())
         count += host == seen.name
@@ -78,6 +87,47 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{harm} If a process has ended, {host} starts it again.",
             (look_at_log([host]), speed_up(seen) if is_slow else Remedy(opening)),
         )
+
+
+def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[Problem]:
+    """Yield a problem for each disk that is away, and for processes on disks of different sizes."""
+    for name, disk in seen.disks.items():
+        is_out = name in seen.silent_processes and name in named and _is_out(named[name])
+        if disk.state != "lost" and (disk.fault or is_out):
+            yield _disk_away(seen, name, disk)
+    if seen.process_room and max(seen.process_room) > UNEQUAL * min(seen.process_room):
+        least, most = spoken_size(min(seen.process_room)), spoken_size(max(seen.process_room))
+        command = f"dynamo disk add {quote(seen.name)} {quote(seen.disk.where)} --node {seen.node}"
+        yield Problem(
+            "disks_unequal",
+            "warn",
+            seen.name,
+            f"The processes of {seen.name} get equal shares, but have from {least} to {most}.",
+            "The cluster is full when the smallest of these disks is.",
+            (Remedy("Give each its share by its size.", command),),
+        )
+
+
+def _disk_away(seen: Snapshot, name: str, disk: HostDisk) -> Problem:
+    host, folder = host_of(name), disk.folder or name
+    harm = "The files on it have one copy less meanwhile."
+    if seen.partitions.unreadable or 1 in (seen.copies, seen.copies_least):
+        harm = "Files that have no other copy cannot be read meanwhile."
+    named = f"{quote(host)} {quote(folder)} --node {seen.node}"
+    back = Remedy(f"Mount or repair it. {host} then uses it again by itself.")
+    if not disk.folder:
+        add = f"dynamo disk add {quote(host)} FOLDER --node {seen.node}"
+        back = Remedy("If it still exists, name its folder.", add)
+    remedies = [
+        back if disk.fault else look_at_log([host]),
+        Remedy("If it is broken, mount a new disk there, and run:", f"dynamo disk replace {named}"),
+        Remedy("Or go on without it.", f"dynamo disk remove {named}"),
+    ]
+    if disk.state == "leaves" or not disk.folder or not disk.index:
+        del remedies[1]
+    says = f"The disk {folder} of {host} {disk.fault or 'is away'}."
+    means = f"{harm} The other disks of {host} go on."
+    return Problem("disk_away", "warn", host, says, means, tuple(remedies))
 
 
 def _is_out(process: Neighbour) -> bool:

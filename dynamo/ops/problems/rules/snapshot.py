@@ -11,6 +11,7 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.set_aside_data import SetAside
 from dynamo.kernel.wire.speed import SpeedReport
 
@@ -22,6 +23,7 @@ WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "partitions_unreadable": frozenset(("quorum_lost",)),
     "disk_fills": frozenset(("disk_full",)),
     "process_away": frozenset(("node_away",)),
+    "disk_away": frozenset(("node_away",)),
 }
 """The codes of the problems that take the place of a problem when it gets worse."""
 
@@ -144,6 +146,9 @@ class DiskState:
     where: str = ""
     """Path of the data directory."""
 
+    is_listed: bool = False
+    """True if its node lists disks, so that it is only one of them, or has none of the files."""
+
     faults: tuple[str, ...] = ()
     """Descriptions of what fails now."""
 
@@ -223,6 +228,12 @@ class Snapshot:
 
     unused_processes: str = ""
     """The reason why the ring has fewer processes of this node than it runs, or ""."""
+
+    disks: Mapping[str, HostDisk] = attrs.field(factory=dict)
+    """The disks that the nodes list which are up, by the names of their members."""
+
+    process_room: tuple[int, ...] = ()
+    """If this node lists no disks, the bytes of disk that each of its processes has."""
 
     partitions: Partitions = attrs.field(factory=Partitions)
     neighbours: tuple[Neighbour, ...] = ()

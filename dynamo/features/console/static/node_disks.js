@@ -1,0 +1,25 @@
+// The disks of one node, each with its room.
+import {html} from "./vendor/lit-html.js";
+import {count, size} from "./format.js";
+import {isNearlyFull} from "./member_state.js";
+import {diskMeter} from "./nodes_table.js";
+
+const WORDS = {well: "well", joining: "gets its share", leaving: "is being removed", restoring: "restores its data", away: "away", full: "nearly full"};
+
+/** Return the card with the disks of a node. */
+export function disksCard(member) {
+  return html`<section class="card" aria-labelledby="disks-title">
+    <div class="card-head"><h2 id="disks-title">Disks</h2><span class="dim">each has a share by its size</span></div>
+    <table class="nodes disks"><thead><tr><th>Folder</th><th>State</th><th>Used</th>
+      <th class="number wide">Free</th><th class="number">Size</th><th class="number wide">Copies</th></tr></thead>
+      <tbody>${member.disks.map(row)}</tbody></table></section>`;
+}
+
+function row(disk) {
+  const kind = disk.state === "well" && isNearlyFull(disk) ? "full" : disk.state;
+  return html`<tr>
+    <th scope="row"><i class=${`state ${kind}`}></i>${disk.folder ?? disk.name}</th>
+    <td>${kind === "away" ? disk.fault ?? WORDS.away : WORDS[kind]}</td><td>${diskMeter(disk.free == null ? null : disk)}</td>
+    <td class="number wide">${size(disk.free)}</td><td class="number">${size(disk.size)}</td>
+    <td class="number wide">${count(disk.objects)}</td></tr>`;
+}

@@ -1,0 +1,119 @@
+"""The labels on the disks, and the file with the list of them. All of this may block."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from dynamo.config.secret_folder import give_to_owner_of
+from dynamo.errors import DynamoError
+from dynamo.features.disks.rules.disk_list import DiskList, Label, Sighting
+from dynamo.kernel.storage.disk.files import disk_space, sync_directory, write_durably
+
+LABEL = "disk.json"
+"""The file in the folder of a disk."""
+
+LIST = "disks.json"
+"""The file in the data directory."""
+
+FSTAB = "/etc/fstab"
+
+_NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
+
+
+def look_at(folder: str) -> Sighting:
+    """Return what a folder has. If its disk hangs, this never returns."""
+    try:
+        names, space = set(os.listdir(folder)), disk_space(folder)
+        return Sighting(
+            label=_read_label(Path(folder)) if LABEL in names else None,
+            has_store="store" in names,
+            is_empty=names <= _NO_DATA,
+            is_read_only=bool(os.statvfs(folder).f_flag & os.ST_RDONLY),
+            is_writable=os.access(folder, os.W_OK | os.X_OK),
+            file_system=space.id or str(os.stat(folder).st_dev),
+            size=space.size,
+            free=space.free,
+            unmounted="" if LABEL in names else _find_unmounted(Path(folder)),
+        )
+    except OSError as error:
+        is_missing = error.errno == errno.ENOENT
+        return Sighting(fault="is missing" if is_missing else f"cannot be read ({error.strerror})")
+    except msgspec.MsgspecError:
+        return Sighting(fault=f"has a damaged file {LABEL}")
+
+
+def look_in_thread(folder: str, tell: Callable[[Sighting], object]) -> None:
+    """Look at a folder in a thread that keeps no process from ending, and `tell` the result."""
+    threading.Thread(target=lambda: tell(look_at(folder)), name="disk", daemon=True).start()
+
+
+def _read_label(folder: Path) -> Label:
+    return msgspec.json.decode((folder / LABEL).read_bytes(), type=Label)
+
+
+def _find_unmounted(folder: Path) -> str:
+    with suppress(OSError), open(FSTAB, errors="replace") as lines:
+        for fields in (line.partition("#")[0].split() for line in lines):
+            point = fields[1].replace("\\040", " ") if len(fields) > 2 else ""
+            # A bind mount may lie on the file system of its parent, and so looks unmounted.
+            is_disk = point.startswith("/") and "bind" not in "".join(fields[3:4])
+            if is_disk and folder.is_relative_to(point) and not os.path.ismount(point):
+                return point
+    return ""
+
+
+def write_label(folder: str, label: Label) -> None:
+    """Make a folder a disk."""
+    _replace(Path(folder) / LABEL, label)
+
+
+def delete_label(folder: str) -> None:
+    """Let a folder be a disk no longer."""
+    (Path(folder) / LABEL).unlink(missing_ok=True)
+
+
+def require_label(folder: Path, disk_id: str) -> None:
+    """Raise `DynamoError` unless a folder is this disk. So no store begins on a mount point."""
+    label = look_at(str(folder)).label
+    if label is None or label.id != disk_id:
+        raise DynamoError(f"{folder} does not have its disk now.")
+
+
+def read_list(data_dir: Path) -> DiskList | None:
+    """Return the list of a node's disks, or None if it has none. A damaged one counts as empty."""
+    try:
+        return msgspec.json.decode((data_dir / LIST).read_bytes(), type=DiskList)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except msgspec.MsgspecError:
+        return DiskList()
+
+
+def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:
+    """Store and return what `change` makes of the list. One process at a time does so."""
+    handle = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        with suppress(OSError):  # Some network file systems lock files only.
+            fcntl.flock(handle, fcntl.LOCK_EX)
+        before = read_list(data_dir)
+        if (after := change(before)) != before:
+            _replace(data_dir / LIST, after)
+        return after
+    finally:
+        os.close(handle)
+
+
+def _replace(file: Path, content: msgspec.Struct) -> None:
+    draft = file.with_name(f"{file.name}.new")
+    write_durably(str(draft), msgspec.json.format(msgspec.json.encode(content)) + b"\n")
+    give_to_owner_of(file.parent, draft)
+    draft.replace(file)
+    sync_directory(str(file.parent))

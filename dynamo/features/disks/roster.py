@@ -1,0 +1,251 @@
+"""The processes that a node with disks runs: its first one, and one for each disk that is there.
+
+Each second the roster reads the list, and looks at each folder in a thread of its own. So it
+notices a change by an operator, and a disk that goes or comes back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
+
+from dynamo.config import Config
+from dynamo.features.disks import folders
+from dynamo.features.disks.rules.disk_list import (
+    SILENT,
+    DiskList,
+    ListedDisk,
+    Sighting,
+    find_fault,
+    follow_labels,
+    is_at,
+)
+from dynamo.features.disks.start import FoundDisks
+from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.roster import Roster
+from dynamo.features.multicore.supervisor_messages import OwnDisk, ProcessStatus
+from dynamo.kernel.hosts import member_name
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.log import FaultLog, make_logger
+from dynamo.runtime.worker_threads import Run
+
+LOOK_S = 1.0
+SILENT_LOOKS = 10
+"""Looks after which a folder that has not answered counts as hanging."""
+
+OPENING_LOOKS = 30
+"""Looks after which a disk whose process has not started counts as away."""
+
+_FAULTS = {"disk_fails": "fails", "disk_hangs": SILENT.fault}
+"""The fault of a disk for the problems that its own process finds."""
+
+NOT_STORED = "The list of this node's disks cannot be stored, which is tried again: {why}"
+
+log = make_logger()
+
+
+class DiskRoster(Roster):
+    """The `Roster` of a node with disks. `in_thread` runs calls in another thread."""
+
+    def __init__(self, config: Config, found: FoundDisks, reactor: Any, in_thread: Run) -> None:
+        super().__init__(config)
+        self.required = frozenset((0,))
+        self._listed, self._seen, self._warnings = found.listed, found.seen, found.warnings
+        self._reactor, self._in_thread = reactor, in_thread
+        self._looks = LoopingCall(self._look)
+        self._looks.clock = reactor
+        self._unanswered: dict[str, int] = {}
+        """For each folder whose look has not ended, the looks that have passed since."""
+        self._opening: dict[int, int] = {}
+        """The same for each process that has not started yet."""
+        self._own_faults: dict[int, str] = {}
+        """What the process of each disk has last found wrong with it."""
+        self._running: set[int] = set()
+        self._first: ProcessStatus | None = None
+        self._emptied: set[str] = set()
+        """The ids of the disks whose members have left."""
+        self._told: dict[int, str] = {}
+        self._is_revising = False
+        self._store_fault = FaultLog(log, NOT_STORED)
+
+    def start(self) -> None:
+        for warning in self._warnings:
+            log.warn("{warning}", warning=warning)
+        self._looks.start(LOOK_S, now=False)
+
+    def stop(self) -> None:
+        if self._looks.running:
+            self._looks.stop()
+
+    def disks(self) -> tuple[HostDisk, ...]:
+        return tuple(disk.with_fault(self._fault(disk)) for disk in self._listed.disks)
+
+    def wanted(self) -> set[int]:
+        there = (disk for disk in self._listed.disks if self._is_there(disk))
+        return {0, *(disk.index for disk in there if disk.id not in self._emptied)}
+
+    def entries(self) -> set[int]:
+        return self.wanted()
+
+    def spare_entries(self) -> set[int]:
+        return {0, *self.wanted()} - {disk.index for disk in self._listed.staying}
+
+    def own_disk(self, index: int) -> OwnDisk | None:
+        disk = self._find(index)
+        return OwnDisk(Path(disk.folder), disk.id) if index and disk is not None else None
+
+    def directory(self, index: int) -> Path:
+        disk = self.own_disk(index)
+        return self.node.data_dir if disk is None else disk.folder
+
+    def is_vital(self, index: int) -> bool:
+        return index == 0
+
+    def describe(self, index: int) -> str:
+        return f"Process {index + 1} for the disk {self.directory(index)}" if index else "Process 1"
+
+    def describe_leaving(self) -> list[str]:
+        return []
+
+    def observe(self, children: Mapping[int, Child]) -> None:
+        self._running = set(children)
+        opening = (i for i, child in children.items() if child.has_begun and child.status is None)
+        self._opening = {index: self._opening.get(index, 0) for index in opening}
+        for index, child in children.items():
+            if child.status is not None:
+                why = child.status.why_not_ready
+                self._own_faults[index] = _FAULTS.get(why.code, "") if why else ""
+        self._first = children[0].status if 0 in children else None
+
+    def note_refusal(self, index: int, why: str) -> None:
+        self._own_faults[index] = f"cannot be opened: {why.rstrip('.')}"
+
+    def note_emptied(self, index: int) -> None:
+        if (disk := self._find(index)) is not None and disk.state != "stays":
+            self._emptied.add(disk.id)
+
+    def _find(self, index: int) -> ListedDisk | None:
+        return next((disk for disk in self._listed.disks if disk.index == index), None)
+
+    def _is_there(self, disk: ListedDisk) -> bool:
+        """Return True if a disk has its label. One that hangs keeps its process, and may go on."""
+        seen = self._seen.get(disk.folder)
+        return is_at(disk, seen) or (seen is SILENT and disk.index in self._running)
+
+    def _fault(self, disk: ListedDisk) -> str:
+        if disk.folder and disk.folder not in self._seen:
+            return ""  # It was listed a moment ago.
+        if fault := find_fault(disk, self.node.name, self._seen.get(disk.folder)):
+            return fault
+        is_slow = self._opening.get(disk.index, 0) >= OPENING_LOOKS
+        return "takes long to open" if is_slow else self._own_faults.get(disk.index, "")
+
+    def _look(self) -> None:
+        self._opening = {index: looks + 1 for index, looks in self._opening.items()}
+        paths = {*map(str, self.node.disks), *(d.folder for d in self._listed.disks if d.folder)}
+        self._seen = {folder: seen for folder, seen in self._seen.items() if folder in paths}
+        for folder in sorted(paths):
+            if folder not in self._unanswered:
+                self._unanswered[folder] = 0
+                tell = partial(self._reactor.callFromThread, self._saw, folder)
+                folders.look_in_thread(folder, tell)
+            elif self._unanswered[folder] < SILENT_LOOKS:
+                self._unanswered[folder] += 1
+            else:
+                self._seen[folder] = SILENT
+        if not self._is_revising:
+            self._is_revising = True
+            gone = [disk for disk in self._listed.disks if self._is_gone(disk)]
+            revise = partial(self._revise, self._listed, dict(self._seen), gone, self._first)
+            self._in_thread(revise).addCallbacks(self._revised, self._not_revised)
+        self._log_faults()
+        self.on_change()
+
+    def _saw(self, folder: str, seen: Sighting) -> None:
+        del self._unanswered[folder]
+        before, self._seen[folder] = self._seen.get(folder), seen
+        if self._looks.running and (before is None or before.label != seen.label):
+            self.on_change()
+
+    def _is_gone(self, disk: ListedDisk) -> bool:
+        """Return True if the ring is rid of a disk that goes, and nothing is left to do on it."""
+        first = self._first
+        if first is None or 0 not in first.in_ring or (disk.state == "stays" and disk.folder):
+            return False
+        if not disk.index:
+            return all(each.index for each in first.ring_disks)
+        if disk.index in first.in_ring or disk.index in self._running:
+            return False
+        is_broken = bool(self._fault(disk)) or not self._is_there(disk)
+        return is_broken or disk.id in self._emptied
+
+    def _revise(
+        self,
+        known: DiskList,
+        seen: Mapping[str, Sighting],
+        gone: list[ListedDisk],
+        first: ProcessStatus | None,
+    ) -> DiskList:
+        """Bring the stored list up to date, and return it. This runs in another thread."""
+
+        def revise(stored: DiskList | None) -> DiskList:
+            listed = stored if stored is not None and stored.disks else known
+            for disk in first.ring_disks if first is not None else ():
+                if all(each.index != disk.index for each in listed.disks):
+                    listed = listed.put(self._recall(disk, listed))
+            return follow_labels(listed.without(gone), self.node.name, seen)
+
+        listed = folders.update_list(self.node.data_dir, revise)
+        for disk in gone:
+            if disk.id in self._emptied and all(each.id != disk.id for each in listed.disks):
+                folders.delete_label(disk.folder)
+        return listed
+
+    def _recall(self, disk: HostDisk, listed: DiskList) -> ListedDisk:
+        """Return the entry for a disk of which only the ring knows, as after a lost list."""
+        recalled = ListedDisk(disk.index, disk.size, disk.place)
+        if disk.index:
+            return recalled
+        # If this machine has other disks, its data directory may be too small to be one.
+        state: Any = "leaves" if any(each.id for each in listed.staying) else "stays"
+        return replace(recalled, folder=str(self.node.data_dir), state=state)
+
+    def _revised(self, listed: DiskList) -> None:
+        self._is_revising = False
+        self._store_fault.succeeded()
+        before, self._listed = self._listed, listed
+        if listed == before or not self._looks.running:
+            return
+        for disk in before.disks:
+            if self._find(disk.index) is None:
+                self._own_faults.pop(disk.index, None)
+                log.info("{disk} is no disk of this node any more.", disk=self._name(disk))
+        for disk in listed.disks:
+            if all(disk.id != each.id for each in before.disks):
+                self._seen.pop(disk.folder, None)  # The last look may be from before its label.
+        self._emptied &= {disk.id for disk in listed.disks if disk.state != "stays"}
+        self.on_change()
+
+    def _not_revised(self, failure: Failure) -> None:
+        self._is_revising = False
+        self._store_fault.failed(failure)
+
+    def _log_faults(self) -> None:
+        faults = {disk.index: self._fault(disk) for disk in self._listed.staying}
+        for disk in self._listed.staying:
+            if faults[disk.index] != self._told.get(disk.index, ""):
+                if faults[disk.index]:
+                    text = "The disk {disk} {fault}. This node goes on with its other disks."
+                    log.error(text, disk=self._name(disk), fault=faults[disk.index])
+                else:
+                    log.info("The disk {disk} is back.", disk=self._name(disk))
+        self._told = faults
+
+    def _name(self, disk: ListedDisk) -> str:
+        return disk.folder or member_name(self.node.name, disk.index)

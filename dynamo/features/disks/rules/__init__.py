@@ -1,0 +1,1 @@
+"""The rules for the disks of a node, without I/O."""

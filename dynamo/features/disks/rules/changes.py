@@ -1,0 +1,96 @@
+"""The changes of a list of disks that operators ask for, and the reasons to refuse them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from dynamo.errors import Refused
+from dynamo.features.disks.rules.disk_list import DiskList, ListedDisk, Sighting
+from dynamo.kernel.hosts import PROCESSES_MAX, member_name
+from dynamo.text.phrases import spoken_names, spoken_size
+
+RESERVED_BYTES = 80 * 1024**2
+"""The room on each disk that new files do not get, so that deletes always work."""
+
+SIZE_MIN = 16 * 1024**2
+
+
+class Use(NamedTuple):
+    """The room in which a member keeps its copies, in bytes."""
+
+    file_system: str
+    free: int
+    stored: int
+
+
+def find_disk(listed: DiskList, node: str, name: str) -> ListedDisk:
+    """Return the disk with this folder, or with this name as a member. Raise `Refused`."""
+    named = [d for d in listed.disks if name in (d.folder, member_name(node, d.index))]
+    if not named:
+        known = spoken_names(d.folder or member_name(node, d.index) for d in listed.disks)
+        raise Refused("no_such_disk", f"{node} has no disk {name}. Its disks are {known}.")
+    # A disk that was replaced is listed with its last folder until the ring is rid of it.
+    return min(named, key=lambda disk: disk.state == "lost")
+
+
+def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
+    """Raise `Refused` unless a folder can become a new disk."""
+    if seen.fault:
+        why = f"{seen.fault}. Mount the disk, and make the folder on it"
+    elif seen.unmounted:
+        why = f"is below {seen.unmounted}, which /etc/fstab names but is not mounted. Mount it"
+    elif seen.label is not None and seen.label.node != node:
+        why = f"is a disk of {seen.label.node}. Put it back there, or name another folder"
+    elif seen.label is not None and not seen.is_empty:
+        why = (
+            f"has a disk that {node} does not list, perhaps one that was removed. It may hold "
+            "files that were deleted since. Keep it until you know that the cluster lacks no "
+            "file, and name a new folder"
+        )
+    elif not seen.is_empty:
+        why = "is not empty. Make an empty folder in it, and name that"
+    elif seen.is_read_only:
+        why = "is read-only. Mount it for writing. For a service of systemd, add ReadWritePaths="
+    elif not seen.is_writable:
+        why = f"cannot be written to by the user of {node}. Change its owner"
+    elif seen.free < RESERVED_BYTES + SIZE_MIN:
+        why = f"has only {spoken_size(seen.free)} free. Make room, or use a larger disk"
+    else:
+        return
+    raise Refused("bad_folder", f"{folder} {why}.")
+
+
+def new_disk(
+    listed: DiskList, folder: str, disk_id: str, in_ring: Collection[int], place: int | None = None
+) -> ListedDisk:
+    """Return a disk without a size. It has the lowest index that is neither listed nor `in_ring`.
+
+    Without an id it is the data directory. `place` is that of a disk that it replaces.
+    """
+    free = set(range(1, PROCESSES_MAX)) - {disk.index for disk in listed.disks} - set(in_ring)
+    if not free:
+        raise Refused("too_many_disks", f"A node can have at most {PROCESSES_MAX - 1} disks.")
+    index = min(free) if disk_id else 0
+    if place is None:
+        # That of a disk which still leaves would make this one wait for its data.
+        places = set(range(PROCESSES_MAX)) - {disk.place for disk in listed.disks}
+        place = index if index in places else min(places)
+    return ListedDisk(index, 0, place, folder, id=disk_id)
+
+
+def measure(listed: DiskList, uses: Mapping[int, Use], file_systems: Collection[str]) -> DiskList:
+    """Return the list with new sizes for the disks on these file systems. `uses` is by index.
+
+    A size is the room that the node can get, so that the files of other programs do not count.
+    The disks on one file system have equal parts of it.
+    """
+    for file_system in file_systems:
+        users = {index: use for index, use in uses.items() if use.file_system == file_system}
+        if disks := [disk for disk in listed.staying if disk.index in users]:
+            free = min(use.free for use in users.values()) - RESERVED_BYTES
+            room = free + sum(use.stored for use in users.values())
+            listed = listed.put(*(replace(d, size=max(room // len(disks), 1)) for d in disks))
+    return listed

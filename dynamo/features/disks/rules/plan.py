@@ -1,0 +1,86 @@
+"""The effect of a change of disks: on the room, on the data that moves, and on what may be lost.
+
+The sizes are estimates. They assume that the files are spread evenly over the partitions.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+
+import attrs
+
+from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.ring.ring import Ring
+
+
+@attrs.frozen
+class Room:
+    """The bytes of files that a ring can hold in all, and the host whose disk is full first."""
+
+    size: int
+    limited_by: str
+
+
+def find_room(ring: Ring, uses: Mapping[str, Use]) -> Room | None:
+    """Return the room of a ring, or None if that of no member is known.
+
+    `uses` is by member. A disk that is away counts with its size.
+    """
+    room: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
+    for use in uses.values():
+        room[use.file_system] += use.stored
+    owned: Counter[str] = Counter()
+    hosts: dict[str, str] = {}
+    for member in ring.members:
+        if member.name in uses or member.size:
+            where = uses[member.name].file_system if member.name in uses else member.name
+            room.setdefault(where, member.size + RESERVED_BYTES)
+            owned[where] += ring.partitions_owned(member.name)
+            hosts[where] = host_of(member.name)
+    rooms = [
+        (max(room[where] - RESERVED_BYTES, 0) * ring.partitions // count, hosts[where])
+        for where, count in owned.items()
+        if count
+    ]
+    return Room(*min(rooms)) if rooms else None
+
+
+def estimate_files(ring: Ring, stored: Mapping[str, int]) -> int:
+    """Return the bytes of all files, from what those members have `stored` that lack nothing."""
+    known = [name for name in stored if ring.has_member(name)]
+    owned = sum(map(ring.partitions_owned, known))
+    return sum(stored[name] for name in known) * ring.partitions // owned if owned else 0
+
+
+def count_moves(before: Ring, after: Ring) -> int:
+    """Return how many copies of partitions get another owner."""
+    copies = min(before.copies, len(before.hosts))
+    return sum(
+        len(set(after.owners(partition, copies)) - set(before.owners(partition, copies)))
+        for partition in range(before.partitions)
+    )
+
+
+def describe_loss(ring: Ring, dead: str, whole: Collection[str], counts: Iterable[int]) -> str:
+    """Return what may be lost if a dead member is given up, as a sentence, or "".
+
+    `whole` has the members that are up and lack nothing. `counts` are the numbers of copies that
+    buckets have.
+    """
+    missing: set[str] = set()
+    for copies in sorted(counts) if ring.has_member(dead) else ():
+        groups = [ring.owners(partition, copies) for partition in range(ring.partitions)]
+        shared = [owners for owners in groups if dead in owners]
+        if shared and len(shared[0]) == 1:
+            which = "all files" if len(ring.hosts) == 1 else "the files in buckets with n=1"
+            percent = max(round(100 * len(shared) / ring.partitions), 1)
+            return f"It has the only copy of about {percent} % of {which}."
+        missing.update(name for owners in shared for name in owners if name not in whole)
+    if others := sorted({host_of(name) for name in missing - {dead}}):
+        return (
+            f"It may have the last copy of some files, because their other copies on "
+            f"{' and '.join(others)} are away or incomplete."
+        )
+    return ""

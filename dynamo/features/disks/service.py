@@ -1,0 +1,369 @@
+"""Changes the list of this node's disks while it runs. Any of its processes can do that.
+
+The supervisor reads the list, and the first member then asks the ring for what it says.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from dynamo.config.restart_request import request_restart
+from dynamo.errors import BadRequest, NotReady, Refused
+from dynamo.features.disks import folders
+from dynamo.features.disks.rules import plan
+from dynamo.features.disks.rules.changes import (
+    SIZE_MIN,
+    Use,
+    check_new_folder,
+    find_disk,
+    measure,
+    new_disk,
+)
+from dynamo.features.disks.rules.disk_list import (
+    SILENT,
+    DiskList,
+    ListedDisk,
+    Sighting,
+    follow_labels,
+    is_at,
+)
+from dynamo.features.disks.start import ANSWER_S, list_processes, new_id
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.interfaces import MemberStatus
+from dynamo.kernel.ring.layout.change_plan import HERE
+from dynamo.kernel.ring.layout.host_disks import members_with_disks
+from dynamo.kernel.ring.layout.layout import on_host, with_member
+from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.kernel.storage.disk.files import remedy
+from dynamo.kernel.wire.protocol import DISK_SIZES
+from dynamo.text.phrases import spoken_names, spoken_size
+
+
+class DiskChange(msgspec.Struct, forbid_unknown_fields=True):
+    """A change of a node's disks. With both `add` and `remove`, one disk replaces the other."""
+
+    node: str
+    """The node, which must be the one that gets the request."""
+
+    add: str | None = None
+    """The absolute path of an empty folder. A folder that is a disk already is measured anew, and
+    stays if it was about to go."""
+
+    remove: str | None = None
+    """The folder of a disk, or its name in `/v1/cluster`."""
+
+    size: int | None = None
+    """The bytes by which `add` gets its share. By default the room that the node can get there."""
+
+    force: bool = False
+    """True to go on if the folder has no file system of its own, or if the files may not fit."""
+
+    accept_loss: bool = False
+    """True to give up a dead disk although it may have the last copy of files."""
+
+    dry_run: bool = False
+    """True to change nothing."""
+
+
+class DiskPlan(msgspec.Struct):
+    """The effect of a change of disks. The sizes are estimates, in bytes."""
+
+    added: str | None
+    removed: str | None
+    """The names of these disks in `/v1/cluster`."""
+
+    size: int | None
+    """The size by which the added disk gets its share."""
+
+    used: int
+    """The size of all files, each counted once."""
+
+    room_before: int | None
+    room_after: int | None
+    """The size of the files that the cluster can hold in all. None if no disk tells its room."""
+
+    limited_by: str | None
+    """The node whose disk will be full first."""
+
+    moved: int
+    is_lost: bool
+    """True if the removed disk is dead, so that its copies come from other nodes."""
+
+    loss: str | None
+    """What may be lost."""
+
+    restarts: bool
+    """True if the node starts again, which it does at its first change of disks."""
+
+
+@attrs.define(eq=False)
+class DiskService:
+    """The disks of this node. `data_dir` is the one of its first process."""
+
+    kernel: Kernel
+    data_dir: Path
+
+    _has_recalled: bool = False
+
+    def start(self) -> None:
+        """Begin to watch for a ring that knows disks of this node, although it lists none."""
+        if not self.kernel.env.disks.listed:
+            self.kernel.cluster.view.watch_ring(self._recall)
+            self._recall()
+
+    def _recall(self) -> None:
+        """Start again with an empty list. The supervisor then names the missing disks."""
+        view = self.kernel.cluster.view
+        if not self._has_recalled and view.processes.has_disks(view.layout):
+            self._has_recalled = True
+            with suppress(OSError):  # The self-check reports a disk that cannot be written.
+                if not self.kernel.env.disks.listed and folders.read_list(self.data_dir) is None:
+                    folders.update_list(self.data_dir, lambda stored: stored or DiskList())
+                    request_restart(self.data_dir)
+
+    async def change(self, asked: DiskChange) -> DiskPlan:
+        """Plan a change, and make it unless it is a dry run. Raise `Refused` or `BadRequest`."""
+        view, in_thread = self.kernel.cluster.view, self.kernel.env.in_thread
+        self._check(asked)
+        await view.refresh()
+        try:
+            stored = await in_thread(partial(folders.read_list, self.data_dir))
+            paths = filter(None, (asked.add, "/", str(self.data_dir)))
+            seen = {path: await self._look_at(path) for path in paths}
+            draft = _Draft(self.kernel, self.data_dir, asked, stored, seen)
+            made = await in_thread(draft.make_plan)
+            if not asked.dry_run:
+                await in_thread(draft.store)
+        except OSError as error:
+            why = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
+            raise Refused("bad_folder", why) from None
+        return made
+
+    def _check(self, asked: DiskChange) -> None:
+        view = self.kernel.cluster.view
+        if not (asked.add or asked.remove):
+            raise BadRequest("bad_body", "Name a folder to add, or a disk to remove, or both.")
+        if asked.add is not None:
+            if not (os.path.isabs(asked.add) and asked.add.isprintable()):
+                raise BadRequest("bad_body", "Name the folder by its absolute path on the node.")
+            asked.add = os.path.normpath(asked.add)
+        if asked.remove and os.path.isabs(asked.remove):
+            asked.remove = os.path.normpath(asked.remove)
+        if asked.size is not None and not (asked.add and SIZE_MIN <= asked.size < 2**62):
+            why = f"A size is for the disk to add, and is at least {spoken_size(SIZE_MIN)}."
+            raise BadRequest("bad_body", why)
+        if asked.node != (me := host_of(view.name)):
+            raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
+        if sys.platform != "linux":
+            raise Refused("needs_linux", "A node with several disks needs Linux.")
+        if not view.joined:
+            raise NotReady(view.why_not_joined())
+        if not view.protocol.all_speak(DISK_SIZES):
+            older = spoken_names(view.protocol.members_before(DISK_SIZES))
+            raise Refused(
+                "older_members", f"Disks need this release on all nodes. Upgrade {older}."
+            )
+
+    def _look_at(self, folder: str) -> Deferred[Sighting]:
+        reactor, seen = self.kernel.env.reactor, Deferred[Sighting]()
+        folders.look_in_thread(folder, partial(reactor.callFromThread, seen.callback))
+        return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
+
+
+class _Draft:
+    """One change, with what this node knew when it was asked. Its methods may run in a thread."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        data_dir: Path,
+        asked: DiskChange,
+        stored: DiskList | None,
+        seen: Mapping[str, Sighting],
+    ) -> None:
+        view = kernel.cluster.view
+        self._data_dir, self._asked, self._stored, self._seen = data_dir, asked, stored, seen
+        self._node, self._layout, self._ring = asked.node, view.layout, view.ring
+        self._copy_counts = view.copy_counts()
+        self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
+        self._up = {m.name: m for m in view.members() if m.liveness in HERE}
+        self._uses = {name: _use_of(m) for name, m in self._up.items() if m.disk is not None}
+        self._in_ring = [index_of(name) for name in view.layout.members_of(self._node)]
+        self._listed = self._list_processes() if stored is None else stored
+        self._unlabelled = [disk.index for disk in self._listed.disks] if stored is None else []
+        self._old = None if asked.remove is None else self._remove(asked.remove)
+        self._new = None if asked.add is None else self._add(asked.add)
+        if not any(not self._faults.get(disk.index) for disk in self._listed.staying):
+            raise Refused(
+                "last_disk",
+                f"{self._node} would have no disk that works. Add one, or replace this one.",
+            )
+
+    def _name(self, disk: ListedDisk) -> str:
+        return member_name(self._node, disk.index)
+
+    def _measure(self, listed: DiskList, *file_systems: str) -> DiskList:
+        uses = {index_of(n): use for n, use in self._uses.items() if host_of(n) == self._node}
+        return measure(listed, uses, file_systems or {use.file_system for use in uses.values()})
+
+    def _list_processes(self) -> DiskList:
+        """Return the list for a node that has had none."""
+        names = set(self._layout.members_of(self._node))
+        is_at_rest = all(self._layout.role(name) == "active" for name in names)
+        if not (names and is_at_rest and names <= self._uses.keys()):
+            raise Refused(
+                "change_under_way",
+                f"All processes of {self._node} must be up and in the ring before its first change "
+                "of disks. `dynamo wait` ends when they are.",
+            )
+        return self._measure(list_processes(self._data_dir, self._in_ring))
+
+    def _remove(self, name: str) -> ListedDisk:
+        old = find_disk(self._listed, self._node, name)
+        is_dead = bool(self._faults.get(old.index)) or self._name(old) not in self._up
+        old = replace(old, state="lost" if is_dead and old.index else "leaves")
+        self._listed = self._listed.put(old)
+        return old
+
+    def _add(self, folder: str) -> ListedDisk:
+        seen, old = self._seen[folder], self._old
+        self._listed = listed = follow_labels(self._listed, self._node, {folder: seen})
+        known = next((disk for disk in listed.disks if self._is_in(disk, folder)), None)
+        if known is not None and old is not None:
+            raise Refused(
+                "bad_folder",
+                f"{folder} is a disk of {self._node} already. Mount the new disk, and name an "
+                "empty folder on it.",
+            )
+        new = replace(known, state="stays") if known is not None else self._make_disk(folder)
+        stored = self._uses[name].stored if (name := self._name(new)) in self._uses else 0
+        self._uses[name] = Use(seen.file_system, seen.free, stored)
+        if known is not None and known.size and name not in self._up:
+            listed = listed.put(new)  # Only its process could tell how much it has stored.
+        else:
+            listed = self._measure(listed.put(new), seen.file_system)
+        new = find_disk(listed, self._node, name)
+        new = replace(new, size=self._asked.size or new.size)
+        self._listed = listed.put(new)
+        self._unlabelled.append(new.index)
+        return new
+
+    def _is_in(self, disk: ListedDisk, folder: str) -> bool:
+        if disk.index and disk.index not in self._unlabelled:
+            return is_at(disk, self._seen[folder])
+        return disk.folder == folder
+
+    def _make_disk(self, folder: str) -> ListedDisk:
+        seen, node, listed = self._seen[folder], self._node, self._listed
+        place = None if self._old is None else self._old.place
+        if folder == str(self._data_dir):
+            return new_disk(listed, folder, "", (), place)
+        check_new_folder(folder, node, seen)
+        if any(disk.folder == folder for disk in listed.staying):
+            raise Refused(
+                "bad_folder",
+                f"The disk that was at {folder} is missing. Mount it. If it is gone for good and "
+                f"this is a new one, run `dynamo disk replace {node} {folder}`.",
+            )
+        shared = {self._seen[path].file_system: "the system" for path in ("/", str(self._data_dir))}
+        for disk in listed.disks:
+            if self._name(disk) in self._uses and disk.state != "lost":
+                shared[self._uses[self._name(disk)].file_system] = disk.folder
+        if seen.file_system in shared and not self._asked.force:
+            raise Refused(
+                "shared_file_system",
+                f"{folder} is on the same disk as {shared[seen.file_system]}, as if its own were "
+                'not mounted. Mount it. If they should share their room, send {"force": true}.',
+            )
+        return new_disk(listed, folder, new_id(), self._in_ring, place)
+
+    def make_plan(self) -> DiskPlan:
+        """Return what the change does. Raise `Refused` if that needs a word of the operator."""
+        ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
+        if not (own := on_host(members, self._node)):
+            raise Refused("change_under_way", f"{self._node} is not in the ring, or leaves it.")
+        first = RingMember(self._node, own[0].zone, own[0].weight)
+        wanted = members_with_disks(first, self._listed.disks, own, lambda disk: True)
+        before, after = (
+            ring if each == ring.members else Ring(each, ring.partitions, ring.copies)
+            for each in (members, with_member(members, *wanted))
+        )
+        whole = self._find_whole()
+        used = plan.estimate_files(ring, whole)
+        room_before, room = (plan.find_room(each, self._uses) for each in (before, after))
+        is_lost = old is not None and old.state == "lost"
+        loss = plan.describe_loss(ring, self._name(old), whole, self._copy_counts) if old else ""
+        if is_lost and loss and not self._asked.accept_loss:
+            raise Refused(
+                "last_copies",
+                f"The disk cannot hand over its data. {loss} Try to bring it back first. A copy of "
+                "its whole folder on another disk will do. Only if its files are lost for good, "
+                'send {"accept_loss": true}.',
+            )
+        shrinks = room is not None and (room_before is None or room.size < room_before.size)
+        if room is not None and shrinks and room.size < used and not self._asked.force:
+            raise Refused(
+                "too_little_room",
+                f"The files take {spoken_size(used)}, and only {spoken_size(room.size)} would fit. "
+                f'Add a disk to {room.limited_by} first, or send {{"force": true}}.',
+            )
+        return DiskPlan(
+            added=None if new is None else self._name(new),
+            removed=None if old is None else self._name(old),
+            size=None if new is None else new.size,
+            used=used,
+            room_before=None if room_before is None else room_before.size,
+            room_after=None if room is None else room.size,
+            limited_by=None if room is None else room.limited_by,
+            moved=plan.count_moves(before, after) * used // ring.partitions,
+            is_lost=is_lost,
+            loss=(is_lost and loss) or None,
+            restarts=self._stored is None,
+        )
+
+    def _find_whole(self) -> dict[str, int]:
+        """Return the stored bytes of each member that is up and lacks nothing."""
+        failing = {
+            member_name(name, disk.index)
+            for name, member in self._up.items()
+            for disk in member.disks
+            if disk.fault
+        }
+        return {
+            name: use.stored
+            for name, use in self._uses.items()
+            if name in self._up and self._up[name].refill is None and name not in failing
+        }
+
+    def store(self) -> None:
+        """Label the new disks, and store the list."""
+
+        def change(stored: DiskList | None) -> DiskList:
+            if stored != self._stored:
+                raise Refused("disks_changed", "The disks have changed meanwhile. Try again.")
+            return self._listed
+
+        for disk in self._listed.disks:
+            if disk.index and disk.index in self._unlabelled:
+                folders.write_label(disk.folder, disk.label(self._node))
+        folders.update_list(self._data_dir, change)
+        if self._stored is None:
+            request_restart(self._data_dir)
+
+
+def _use_of(member: MemberStatus) -> Use:
+    assert member.disk is not None
+    disk = member.disk
+    # Files take less than their size if they are compressed or coded, or share their chunks.
+    return Use(disk.id or member.name, disk.free, min(member.bytes, disk.size - disk.free))

@@ -1,0 +1,167 @@
+"""The list of a node's disks at its start, with the folders that `node.disks` has added.
+
+The setting never removes a disk. It makes an empty folder a disk only if that was never one, and
+if it cannot be an unmounted disk.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+from concurrent.futures import Future, wait
+from pathlib import Path
+
+import attrs
+
+from dynamo.config import Config, ConfigError
+from dynamo.config.first_start import other_seeds
+from dynamo.config.member_settings import member_directory
+from dynamo.errors import Refused
+from dynamo.features.disks import folders
+from dynamo.features.disks.rules.changes import Use, check_new_folder, measure, new_disk
+from dynamo.features.disks.rules.disk_list import (
+    SILENT,
+    DiskList,
+    ListedDisk,
+    Sighting,
+    follow_labels,
+)
+from dynamo.features.multicore.directories import find_used
+from dynamo.kernel.storage.directory.opening import CONSENT
+from dynamo.kernel.storage.disk.files import make_private_folder, remedy
+
+ANSWER_S = 5.0
+"""Seconds for which a start waits for a look at the folders."""
+
+
+@attrs.frozen
+class FoundDisks:
+    """The disks with which a node starts."""
+
+    listed: DiskList
+    seen: dict[str, Sighting]
+
+    warnings: tuple[str, ...]
+    """Sentences about folders in `node.disks` that are no disks."""
+
+
+def find_disks(config: Config) -> FoundDisks | None:
+    """Return the disks of a node, or None if it has only its data directory.
+
+    This labels new disks, and stores the list. Raise `ConfigError`.
+    """
+    try:
+        stored = folders.read_list(config.node.data_dir)
+        if stored is None and not config.node.disks:
+            return None
+        make_private_folder(str(config.node.data_dir))
+        return _Start(config, stored or DiskList()).run()
+    except OSError as error:
+        problem = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}"
+        raise ConfigError("node.disks", problem) from None
+
+
+def list_processes(data_dir: Path, indexes: Iterable[int]) -> DiskList:
+    """Return the directories of a node's processes as disks without sizes."""
+    disks = [
+        ListedDisk(i, 0, i, str(member_directory(data_dir, i)), id=new_id() if i else "")
+        for i in indexes
+    ]
+    return DiskList().put(*disks)
+
+
+def new_id() -> str:
+    """Return the id for a new label."""
+    return secrets.token_hex(8)
+
+
+class _Start:
+    def __init__(self, config: Config, stored: DiskList) -> None:
+        self._config, self._stored = config, stored
+        self._node, self._data_dir = config.node.name, config.node.data_dir
+        self._named = [str(folder) for folder in config.node.disks]
+        self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
+        known = [disk.folder for disk in (*stored.disks, *self._processes.disks) if disk.folder]
+        self._seen = _look_at_all((*self._named, *known, "/"))
+        self._has_store = self._seen[str(self._data_dir)].has_store
+
+    def run(self) -> FoundDisks:
+        listed = self._stored if self._stored.disks else self._remake()
+        listed = follow_labels(listed, self._node, self._seen)
+        if not self._stored.seen and not listed.disks and self._has_store:
+            listed = self._processes  # They have the node's files.
+        is_first, warnings = not (listed.seen or self._has_store), []
+        self._refuse_lost_directory(listed)
+        for folder in self._named:
+            if all(disk.folder != folder for disk in listed.disks):
+                try:
+                    listed = listed.put(self._take(listed, folder, is_first=is_first))
+                except Refused as refused:
+                    if is_first:
+                        raise ConfigError("node.disks", str(refused)) from None
+                    warnings.append(f"A folder in node.disks is not used: {refused}")
+        listed = self._label_new(listed)
+        folders.update_list(self._data_dir, lambda _: listed)
+        return FoundDisks(listed, self._seen, tuple(warnings))
+
+    def _remake(self) -> DiskList:
+        """Return the list that the labels tell, for a node that has lost its own."""
+        listed = self._stored
+        for folder, seen in self._seen.items():
+            if (label := seen.label) is not None and label.node == self._node:
+                disk = ListedDisk(label.index, label.size, label.place, folder, id=label.id)
+                listed = listed.put(disk)
+        return listed
+
+    def _refuse_lost_directory(self, listed: DiskList) -> None:
+        """Refuse to make new secrets for old files, if the data directory may be unmounted."""
+        has_files = any(d.folder and self._seen[d.folder].has_store for d in listed.disks)
+        consent = self._data_dir / CONSENT
+        if has_files and not (self._has_store or other_seeds(self._config) or consent.exists()):
+            raise ConfigError(
+                "node.data_dir",
+                f"{self._data_dir} has no store, but the disks of this node have files. If that "
+                "folder is on a disk of its own, mount that. Only if it is lost for good, give the "
+                f"node the cluster.secret that it had, run `touch {consent}`, and start again",
+            )
+
+    def _take(self, listed: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
+        """Return the new disk for a folder of the setting. Raise `Refused`."""
+        how = f"`dynamo disk add {self._node} {folder}`"
+        if folder in listed.seen:
+            raise Refused("bad_folder", f"{folder} was a disk before. {how} makes it one again.")
+        if folder == str(self._data_dir):
+            return new_disk(listed, folder, "", ())
+        check_new_folder(folder, self._node, self._seen[folder])
+        system = {self._seen[path].file_system for path in ("/", str(self._data_dir))}
+        mounted = [path for path in self._named if self._seen[path].file_system not in system]
+        # If no folder has a disk of its own, somebody only tries the node out.
+        if folder not in mounted and (mounted or not is_first):
+            raise Refused(
+                "bad_folder",
+                f"{folder} is on the system's disk, as if its own were not mounted. Mount it. Or "
+                f"leave it out here, and run {how} with --force.",
+            )
+        return new_disk(listed, folder, new_id(), ())
+
+    def _label_new(self, listed: DiskList) -> DiskList:
+        """Give the disks without a size one, and their labels."""
+        seen = {d.index: self._seen[d.folder] for d in listed.disks if d.folder}
+        new = [disk.index for disk in listed.staying if disk.folder and not disk.size]
+        uses = {
+            i: Use(s.file_system, s.size if s.has_store else s.free, 0) for i, s in seen.items()
+        }
+        listed = measure(listed, uses, {uses[index].file_system for index in new})
+        for disk in listed.disks:
+            if disk.index and disk.index in new:
+                folders.write_label(disk.folder, disk.label(self._node))
+                self._seen[disk.folder] = folders.look_at(disk.folder)
+        return listed
+
+
+def _look_at_all(paths: Iterable[str]) -> dict[str, Sighting]:
+    looks = {path: Future[Sighting]() for path in paths}
+    for path, look in looks.items():
+        folders.look_in_thread(path, look.set_result)
+    wait(looks.values(), ANSWER_S)
+    return {path: look.result() if look.done() else SILENT for path, look in looks.items()}

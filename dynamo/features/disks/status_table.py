@@ -1,0 +1,36 @@
+"""The table of disks in `dynamo disk list` and `dynamo status`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from dynamo.client.terminal import print_table
+from dynamo.text.phrases import MISSING, number, size
+
+Json = Mapping[str, Any]
+
+HEAD = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "COPIES")
+
+_WORDS = {"joining": "joins", "leaving": "leaves", "restoring": "restores its data"}
+
+
+def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
+    """Return the disks that the nodes of `GET /v1/cluster` list, each with the name of its node."""
+    return [(member["name"], disk) for member in members for disk in member.get("disks", ())]
+
+
+def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
+    """Print a table of these disks, unless there are none."""
+    if rows := [_row(node, disk) for node, disk in disks]:
+        print_table(HEAD, rows, right="SIZE FREE USED COPIES")
+
+
+def _row(node: str, disk: Json) -> tuple[str, ...]:
+    state, free = _WORDS.get(disk["state"], disk["state"]), disk["free"]
+    if disk["fault"]:
+        fault = disk["fault"].partition(":")[0].partition(",")[0]
+        state = f"{fault}, {state}" if disk["state"] == "leaving" else fault
+    used = MISSING if free is None else f"{100 - 100 * free / max(disk['size'], 1):.0f} %"
+    name = disk["folder"] or disk["name"]
+    return node, name, state, size(disk["size"]), size(free), used, number(disk["objects"])

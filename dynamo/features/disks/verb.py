@@ -1,0 +1,172 @@
+"""The verbs `dynamo disk list`, `add`, `replace` and `remove`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from dynamo.client.completion import complete_member
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.option_types import SIZE
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_text
+from dynamo.features.disks.status_table import Json, list_disks, print_disks
+from dynamo.text.phrases import names, printable, size
+
+_node = click.argument("name", metavar="NODE", shell_complete=complete_member)
+_size = click.option(
+    "--size", type=SIZE, help="Give the disk its share by this size, and not by its free room."
+)
+_force = click.option(
+    "--force",
+    is_flag=True,
+    help="Also if the folder has no file system of its own, or the files may not fit.",
+)
+_accept_loss = click.option(
+    "--accept-loss", is_flag=True, help="Also if a dead disk may have the last copy of files."
+)
+_dry_run = click.option("--dry-run", is_flag=True, help="Only say what would happen.")
+
+
+@click.group()
+def command() -> None:
+    """List the disks of the nodes, and add, replace or remove one.
+
+    A disk is a folder on its node, named by its absolute path. The node goes on serving.
+    """
+
+
+@command.command("list")
+@with_cluster
+def list_all(session: Session) -> None:
+    """List each disk with its room."""
+    answer = session.client().cluster()
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    members = answer.json()["members"]
+    print_disks(list_disks(members))
+    if plain := [member["name"] for member in members if not member.get("disks")]:
+        print_text(f"No disks are listed for {names(plain)}. `dynamo status` shows their room.")
+
+
+@command.command("add")
+@_node
+@click.argument("folder")
+@_size
+@_force
+@_dry_run
+@with_yes
+@with_cluster
+def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
+    """Make an empty folder a disk of a node. It takes its share by its size.
+
+    A folder that is a disk already is measured anew, and stays if it was about to be removed.
+    """
+    _change(session, {"node": name, "add": folder, **options}, yes)
+
+
+@command.command("replace")
+@_node
+@click.argument("old")
+@click.argument("new", required=False)
+@_size
+@_force
+@_accept_loss
+@_dry_run
+@with_yes
+@with_cluster
+def replace(
+    session: Session, name: str, old: str, new: str | None, yes: bool, **options: Any
+) -> None:
+    """Let the empty folder NEW take the place of the disk OLD, which works or is dead.
+
+    Leave out NEW if the new disk is mounted where the dead one was.
+    """
+    _change(session, {"node": name, "remove": old, "add": new or old, **options}, yes)
+
+
+@command.command("remove")
+@_node
+@click.argument("folder")
+@_force
+@_accept_loss
+@_dry_run
+@with_yes
+@with_cluster
+def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
+    """Take a disk out. One that works hands its data over, and is emptied."""
+    _change(session, {"node": name, "remove": folder, **options}, yes)
+
+
+def _change(session: Session, change: Json, yes: bool) -> None:
+    """Say what a change does, ask if it costs anything, and make it."""
+    client = _client_of(session, change["node"])
+    answer = _send(client, {**change, "dry_run": True})
+    plan = answer.json()
+    click.echo("\n".join(map(printable, describe_plan(change, plan))), err=True)
+    if change["dry_run"]:
+        session.print_or_say(answer, "Nothing was changed.")
+        return
+    if plan["removed"] or plan["restarts"] or _is_shrinking(plan):
+        confirm("Go on?", yes)
+    text = "The change has begun. `dynamo wait` ends when the data has moved."
+    if plan["removed"] and not plan["is_lost"]:
+        text += " Leave the old disk in until `dynamo disk list` shows it no more."
+    session.print_or_say(_send(client, change), text)
+
+
+def _client_of(session: Session, name: str) -> NodeClient:
+    members = {member["name"]: member for member in session.client().cluster().json()["members"]}
+    if name not in members:
+        known = names(list(members))
+        raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
+    if members[name]["liveness"] in ("dead", "left"):
+        raise Failure(f"{printable(name)} is away. Start it. It runs with the disks that work.")
+    return session.client_of(members[name]["api"])
+
+
+def _send(client: NodeClient, change: Json) -> NodeAnswer:
+    answer = client.ask("POST", "/v1/disks", body=change, repeat=False, accept=(404, 409))
+    if answer.status == 404:
+        raise Failure(f"{printable(change['node'])} runs a release without disks. Upgrade it.")
+    if answer.status == 409:
+        failure = client.failure(answer)
+        text = re.sub(r'send \{"(\w+)": true\}', _as_option, failure.message)
+        raise failure if text == failure.message else Failure(text, failure.exit_code)
+    return answer
+
+
+def _as_option(found: re.Match[str]) -> str:
+    return f"use --{found[1].replace('_', '-')}"
+
+
+def _is_shrinking(plan: Json) -> bool:
+    before, after = plan["room_before"], plan["room_after"]
+    return None not in (before, after) and after < 0.99 * before
+
+
+def describe_plan(change: Json, plan: Json) -> Iterator[str]:
+    """Yield the sentences for a plan."""
+    if plan["added"]:
+        yield f"{change['add']} gets a share by its size of {size(plan['size'])}."
+    if plan["is_lost"]:
+        rest = plan["loss"] or "Its copies are made anew from those on other nodes."
+        yield f"The old disk {change['remove']} is given up. {rest}"
+    elif plan["removed"]:
+        yield f"{change['remove']} hands over its data."
+    if plan["moved"]:
+        yield f"About {size(plan['moved'])} move."
+    before, after, used = plan["room_before"], plan["room_after"], size(plan["used"])
+    if _is_shrinking(plan):
+        yield f"The room for files shrinks from {size(before)} to {size(after)}. They take {used}."
+    elif None not in (before, after) and after > 1.01 * before:
+        yield f"The room for files grows from {size(before)} to {size(after)}."
+    elif after is not None:
+        yield f"The room for files stays at {size(after)}. {plan['limited_by']} is the limit."
+    if plan["restarts"]:
+        yield f"{change['node']} starts again for this, once. Its clients must try another node."

@@ -1,0 +1,110 @@
+"""Tests which processes a node with disks runs while its disks come and go."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+from twisted.internet.task import Clock
+
+from dynamo.features.disks import folders
+from dynamo.features.disks.roster import SILENT_LOOKS, DiskRoster
+from dynamo.features.multicore.supervisor_messages import ProcessStatus
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.runtime.worker_threads import run_here
+from tests.features.disks.conftest import Machine
+
+
+class Host:
+    """A roster for the disks `a` and `b`, and the supervisor's part."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.folder, self._machine = machine.mount("a"), machine
+        machine.mount("b")
+        self._clock: Any = Clock()
+        self._clock.callFromThread = lambda call, *arguments: call(*arguments)
+        config, found = machine.configure("a", "b"), machine.start("a", "b")
+        self.roster = DiskRoster(config, found, self._clock, run_here)
+        self.roster.start()
+
+    def run(self, ring: tuple[int, ...] = (1, 2), running: tuple[int, ...] = (1, 2)) -> None:
+        """Let some looks pass while the ring has these disks, and these have a process."""
+        disks = tuple(HostDisk(index, 5, index) for index in ring)
+        status = ProcessStatus(None, True, 7001, frozenset((0, *ring)), disks)
+        self.roster.observe({index: Mock(status=status) for index in (0, *running)})
+        self._clock.pump([1] * (SILENT_LOOKS + 2))
+
+    def set_state(self, state: str) -> None:
+        """Let an operator remove the disk `a`."""
+        folders.update_list(
+            self._machine.data_dir,
+            lambda listed: listed.put(replace(listed.disks[0], state=state)),  # type: ignore[union-attr]
+        )
+
+    def faults(self) -> dict[int, str]:
+        return {disk.index: disk.fault for disk in self.roster.disks()}
+
+
+@pytest.fixture
+def host(machine: Machine) -> Host:
+    return Host(machine)
+
+
+def test_a_disk_has_a_process_while_it_is_mounted(machine: Machine, host: Host) -> None:
+    assert (host.roster.wanted(), host.roster.spare_entries()) == ({0, 1, 2}, {0})
+    away = machine.unmount("a")
+    host.run()
+    assert host.roster.wanted() == {0, 2}
+    assert host.faults() == {1: "is not mounted, or has lost its files", 2: ""}
+    away.rename(host.folder)
+    host.run(running=(2,))
+    assert (host.roster.wanted(), host.faults()) == ({0, 1, 2}, {1: "", 2: ""})
+
+
+def test_a_disk_that_hangs_is_named_and_takes_one_thread(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    look, hanging = folders.look_in_thread, list[str]()
+    monkeypatch.setattr(
+        folders,
+        "look_in_thread",
+        lambda path, tell: hanging.append(path) if path == host.folder else look(path, tell),
+    )
+    host.run()
+    assert (host.faults(), hanging) == ({1: "does not answer", 2: ""}, [host.folder])
+    assert host.roster.wanted() == {0, 1, 2}
+    host.run(running=(2,))
+    assert host.roster.wanted() == {0, 2}
+
+
+def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> None:
+    host.set_state("leaves")
+    host.run(running=(2,))
+    host.run(ring=(2,), running=(2,))
+    assert host.roster.wanted() == {0, 1, 2}
+    host.roster.note_emptied(1)
+    host.run(ring=(2,), running=(2,))
+    assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
+    assert folders.LABEL not in os.listdir(host.folder)
+
+
+def test_a_lost_disk_is_listed_until_the_ring_is_rid_of_it(machine: Machine, host: Host) -> None:
+    away = machine.unmount("a")
+    host.set_state("lost")
+    host.run(running=(2,))
+    assert 1 in host.faults()
+    host.run(ring=(2,), running=(2,))
+    away.rename(host.folder)
+    host.run(ring=(2,), running=(2,))
+    assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
+    assert Path(host.folder, "store").exists()
+
+
+def test_a_disk_of_which_only_the_ring_knows_is_named_and_gets_no_process(host: Host) -> None:
+    host.run(ring=(1, 2, 3))
+    assert host.faults()[3] == "was not found in any folder of node.disks"
+    assert host.roster.wanted() == {0, 1, 2}

@@ -1,0 +1,34 @@
+"""Tests what nodes say about the disks of a host with several."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.ops.problems.rules.cluster_rules import find_problems
+from dynamo.ops.problems.rules.snapshot import DiskState, Neighbour, Snapshot
+
+
+def look(**facts: Any) -> Snapshot:
+    """Return what n2 sees, while the member n1/2 is away."""
+    others = (Neighbour(name="n1"), Neighbour(name="n1/2", liveness="dead", away_s=9.0))
+    return Snapshot(name="n2", api="a:1", neighbours=others, silent_processes=("n1/2",), **facts)
+
+
+@pytest.mark.parametrize(("fault", "words"), [("", "is away"), ("is read-only", "is read-only")])
+def test_other_nodes_name_a_dead_disk_by_its_folder(fault: str, words: str) -> None:
+    (problem,) = find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/mnt/my disk", fault=fault)}))
+    assert (problem.code, problem.says) == ("disk_away", f"The disk /mnt/my disk of n1 {words}.")
+    assert problem.do[1].command == "dynamo disk replace n1 '/mnt/my disk' --node a:1"
+
+
+def test_a_disk_that_was_given_up_is_no_problem_any_more() -> None:
+    assert find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/a", "lost", "is gone")})) == []
+
+
+def test_processes_with_equal_shares_on_unequal_disks_are_a_problem() -> None:
+    seen = Snapshot(name="n1", disk=DiskState(where="/data"), process_room=(90 * 10**9, 10**9))
+    (problem,) = find_problems(seen)
+    assert problem.says == "The processes of n1 get equal shares, but have from 1.0 GB to 90 GB."
