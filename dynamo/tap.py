@@ -19,6 +19,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import ILogObserver, globalLogPublisher
@@ -331,7 +332,9 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
     disks, in_thread = find_disks(config), run_in_pool(reactor)
-    roster = Roster(config) if disks is None else DiskRoster(config, disks, reactor, in_thread)
+    config, roster = replace(config, doubts=(*config.doubts, *disks.warnings)), Roster(config)
+    if disks.listed is not None:
+        roster = DiskRoster(config, disks.listed, disks.seen, reactor, in_thread)
     supervisor = HostSupervisor(prepare(config, os.urandom), roster, reactor, relay, in_thread)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S

@@ -16,6 +16,7 @@ from dynamo.config.secret_folder import give_to_owner_of
 from dynamo.errors import DynamoError
 from dynamo.features.disks.rules.disk_list import DiskList, Label, Sighting
 from dynamo.kernel.storage.disk.files import disk_space, sync_directory, write_durably
+from dynamo.kernel.storage.disk.label import read_label
 
 LABEL = "disk.json"
 """The file in the folder of a disk."""
@@ -32,8 +33,11 @@ def look_at(folder: str) -> Sighting:
     """Return what a folder has. If its disk hangs, this never returns."""
     try:
         names, space = set(os.listdir(folder)), disk_space(folder)
+        label = _read_label(Path(folder)) if LABEL in names else None
+        of_chunks = read_label(Path(folder)) if label is None else None
         return Sighting(
-            label=_read_label(Path(folder)) if LABEL in names else None,
+            label=label,
+            member="" if of_chunks is None else of_chunks.node,
             has_store="store" in names,
             is_empty=names <= _NO_DATA,
             is_read_only=bool(os.statvfs(folder).f_flag & os.ST_RDONLY),
@@ -46,8 +50,6 @@ def look_at(folder: str) -> Sighting:
     except OSError as error:
         is_missing = error.errno == errno.ENOENT
         return Sighting(fault="is missing" if is_missing else f"cannot be read ({error.strerror})")
-    except msgspec.MsgspecError:
-        return Sighting(fault=f"has a damaged file {LABEL}")
 
 
 def look_in_thread(folder: str, tell: Callable[[Sighting], object]) -> None:
@@ -55,8 +57,10 @@ def look_in_thread(folder: str, tell: Callable[[Sighting], object]) -> None:
     threading.Thread(target=lambda: tell(look_at(folder)), name="disk", daemon=True).start()
 
 
-def _read_label(folder: Path) -> Label:
-    return msgspec.json.decode((folder / LABEL).read_bytes(), type=Label)
+def _read_label(folder: Path) -> Label | None:
+    with suppress(ValueError):
+        return msgspec.json.decode((folder / LABEL).read_bytes(), type=Label)
+    return None
 
 
 def _find_unmounted(folder: Path) -> str:
@@ -93,7 +97,7 @@ def read_list(data_dir: Path) -> DiskList | None:
         return msgspec.json.decode((data_dir / LIST).read_bytes(), type=DiskList)
     except (FileNotFoundError, NotADirectoryError):
         return None
-    except msgspec.MsgspecError:
+    except ValueError:
         return DiskList()
 
 

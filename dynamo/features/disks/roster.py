@@ -26,7 +26,6 @@ from dynamo.features.disks.rules.disk_list import (
     follow_labels,
     is_at,
 )
-from dynamo.features.disks.start import FoundDisks
 from dynamo.features.multicore.child import Child
 from dynamo.features.multicore.roster import Roster
 from dynamo.features.multicore.supervisor_messages import OwnDisk, ProcessStatus
@@ -51,12 +50,23 @@ log = make_logger()
 
 
 class DiskRoster(Roster):
-    """The `Roster` of a node with disks. `in_thread` runs calls in another thread."""
+    """The `Roster` of a node with disks.
 
-    def __init__(self, config: Config, found: FoundDisks, reactor: Any, in_thread: Run) -> None:
+    `seen` has the folders as they were at the start. `in_thread` runs calls in another thread.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        listed: DiskList,
+        seen: Mapping[str, Sighting],
+        reactor: Any,
+        in_thread: Run,
+    ) -> None:
         super().__init__(config)
         self.required = frozenset((0,))
-        self._listed, self._seen, self._warnings = found.listed, found.seen, found.warnings
+        self._listed, self._seen = listed, dict(seen)
+        self._is_directory_new = not seen[str(self.node.data_dir)].has_store
         self._reactor, self._in_thread = reactor, in_thread
         self._looks = LoopingCall(self._look)
         self._looks.clock = reactor
@@ -75,8 +85,6 @@ class DiskRoster(Roster):
         self._store_fault = FaultLog(log, NOT_STORED)
 
     def start(self) -> None:
-        for warning in self._warnings:
-            log.warn("{warning}", warning=warning)
         self._looks.start(LOOK_S, now=False)
 
     def stop(self) -> None:
@@ -110,8 +118,9 @@ class DiskRoster(Roster):
     def describe(self, index: int) -> str:
         return f"Process {index + 1} for the disk {self.directory(index)}" if index else "Process 1"
 
-    def describe_leaving(self) -> list[str]:
-        return []
+    def describe_start(self) -> list[str]:
+        named = ", ".join(map(self._name, self._listed.staying))
+        return [f"{self.node.name} keeps its files on the disks {named}."] if named else []
 
     def observe(self, children: Mapping[int, Child]) -> None:
         self._running = set(children)
@@ -179,7 +188,7 @@ class DiskRoster(Roster):
         if first is None or 0 not in first.in_ring or (disk.state == "stays" and disk.folder):
             return False
         if not disk.index:
-            return all(each.index for each in first.ring_disks)
+            return bool(first.ring_disks) and all(each.index for each in first.ring_disks)
         if disk.index in first.in_ring or disk.index in self._running:
             return False
         is_broken = bool(self._fault(disk)) or not self._is_there(disk)
@@ -212,8 +221,9 @@ class DiskRoster(Roster):
         recalled = ListedDisk(disk.index, disk.size, disk.place)
         if disk.index:
             return recalled
-        # If this machine has other disks, its data directory may be too small to be one.
-        state: Any = "leaves" if any(each.id for each in listed.staying) else "stays"
+        # A new data directory beside other disks may be too small to be one.
+        is_spare = self._is_directory_new and any(each.id for each in listed.staying)
+        state: Any = "leaves" if is_spare else "stays"
         return replace(recalled, folder=str(self.node.data_dir), state=state)
 
     def _revised(self, listed: DiskList) -> None:

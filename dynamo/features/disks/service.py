@@ -246,7 +246,9 @@ class _Draft:
                 f"{folder} is a disk of {self._node} already. Mount the new disk, and name an "
                 "empty folder on it.",
             )
-        new = replace(known, state="stays") if known is not None else self._make_disk(folder)
+        new = replace(known, state="stays", folder=folder) if known else self._make_disk(folder)
+        if new.index and not new.id:
+            new = replace(new, id=new_id())
         stored = self._uses[name].stored if (name := self._name(new)) in self._uses else 0
         self._uses[name] = Use(seen.file_system, seen.free, stored)
         if known is not None and known.size and name not in self._up:
@@ -257,11 +259,12 @@ class _Draft:
         new = replace(new, size=self._asked.size or new.size)
         self._listed = listed.put(new)
         self._unlabelled.append(new.index)
+        self._faults.pop(new.index, None)
         return new
 
     def _is_in(self, disk: ListedDisk, folder: str) -> bool:
         if disk.index and disk.index not in self._unlabelled:
-            return is_at(disk, self._seen[folder])
+            return is_at(disk, self._seen[folder]) or self._seen[folder].member == self._name(disk)
         return disk.folder == folder
 
     def _make_disk(self, folder: str) -> ListedDisk:

@@ -38,24 +38,23 @@ ANSWER_S = 5.0
 class FoundDisks:
     """The disks with which a node starts."""
 
-    listed: DiskList
+    listed: DiskList | None
+    """None if it has only its data directory."""
+
     seen: dict[str, Sighting]
 
     warnings: tuple[str, ...]
     """Sentences about folders in `node.disks` that are no disks."""
 
 
-def find_disks(config: Config) -> FoundDisks | None:
-    """Return the disks of a node, or None if it has only its data directory.
-
-    This labels new disks, and stores the list. Raise `ConfigError`.
-    """
+def find_disks(config: Config) -> FoundDisks:
+    """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
     try:
         stored = folders.read_list(config.node.data_dir)
         if stored is None and not config.node.disks:
-            return None
+            return FoundDisks(None, {}, ())
         make_private_folder(str(config.node.data_dir))
-        return _Start(config, stored or DiskList()).run()
+        return _Start(config, stored).run()
     except OSError as error:
         problem = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}"
         raise ConfigError("node.disks", problem) from None
@@ -76,21 +75,28 @@ def new_id() -> str:
 
 
 class _Start:
-    def __init__(self, config: Config, stored: DiskList) -> None:
+    def __init__(self, config: Config, stored: DiskList | None) -> None:
         self._config, self._stored = config, stored
         self._node, self._data_dir = config.node.name, config.node.data_dir
         self._named = [str(folder) for folder in config.node.disks]
         self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
-        known = [disk.folder for disk in (*stored.disks, *self._processes.disks) if disk.folder]
+        disks = (*(stored.disks if stored else ()), *self._processes.disks)
+        known = [disk.folder for disk in disks if disk.folder]
         self._seen = _look_at_all((*self._named, *known, "/"))
         self._has_store = self._seen[str(self._data_dir)].has_store
 
     def run(self) -> FoundDisks:
-        listed = self._stored if self._stored.disks else self._remake()
-        listed = follow_labels(listed, self._node, self._seen)
-        if not self._stored.seen and not listed.disks and self._has_store:
+        listed = self._stored or DiskList()
+        listed = follow_labels(
+            listed if listed.disks else self._remake(listed), self._node, self._seen
+        )
+        is_new = self._stored is None and not listed.disks
+        is_first, warnings = is_new and not self._has_store, []
+        if is_new and self._has_store:
             listed = self._processes  # They have the node's files.
-        is_first, warnings = not (listed.seen or self._has_store), []
+            if len(listed.disks) < self._config.node.processes:
+                why = "node.disks is not used until all of node.processes have their directories."
+                return FoundDisks(None, {}, (why,))
         self._refuse_lost_directory(listed)
         for folder in self._named:
             if all(disk.folder != folder for disk in listed.disks):
@@ -100,13 +106,15 @@ class _Start:
                     if is_first:
                         raise ConfigError("node.disks", str(refused)) from None
                     warnings.append(f"A folder in node.disks is not used: {refused}")
+        if listed is self._processes:
+            # It may also have lost its list, so that its data directory must not become a disk.
+            return FoundDisks(None, {}, tuple(warnings))
         listed = self._label_new(listed)
         folders.update_list(self._data_dir, lambda _: listed)
         return FoundDisks(listed, self._seen, tuple(warnings))
 
-    def _remake(self) -> DiskList:
+    def _remake(self, listed: DiskList) -> DiskList:
         """Return the list that the labels tell, for a node that has lost its own."""
-        listed = self._stored
         for folder, seen in self._seen.items():
             if (label := seen.label) is not None and label.node == self._node:
                 disk = ListedDisk(label.index, label.size, label.place, folder, id=label.id)

@@ -198,7 +198,9 @@ class Member:
 
     def _find_disks(self, layout: Layout) -> tuple[HostDisk, ...]:
         own = on_host((*layout.second_members, *layout.members), self._config.node.host)
-        return tuple(HostDisk(index_of(m.name), m.size, m.place) for m in own if m.size)
+        disks = [HostDisk(index_of(member.name), member.size, member.place) for member in own]
+        has_disks = any(disk.size for disk in disks)
+        return tuple(disk for disk in disks if disk.size or (disk.index and has_disks))
 
     def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
         # If a join is called off, the old owners have all files, because writes went to both.

@@ -67,8 +67,8 @@ class Roster:
         """Return the words for a process at the beginning of a sentence."""
         return f"Process {index + 1}"
 
-    def describe_leaving(self) -> list[str]:
-        """Return a sentence for each process that the operator may not expect."""
+    def describe_start(self) -> list[str]:
+        """Return sentences for the log about the processes with which the host has started."""
         return [
             f"node.processes is {self.node.processes}, so process {index + 1} only runs until it "
             "has handed over its data."

@@ -237,7 +237,7 @@ class HostSupervisor(Service):
                 count=count,
                 ports=", ".join(map(str, cluster_ports)),
             )
-        for sentence in self._roster.describe_leaving():
+        for sentence in self._roster.describe_start():
             log.info("{sentence}", sentence=sentence)
 
     def _ended(self, child: Child) -> None:

@@ -49,7 +49,6 @@ class Machine:
     def start(self, *names: str, seeds: tuple[str, ...] = ()) -> FoundDisks:
         """Find the disks as a start does, and leave stores behind as a run does."""
         found = find_disks(self.configure(*names, seeds=seeds))
-        assert found is not None
         labelled = (Path(folder) for folder, seen in found.seen.items() if seen.label)
         for folder in (self.data_dir, *labelled):
             (folder / "store").mkdir(exist_ok=True)

@@ -13,6 +13,7 @@ from twisted.internet.task import Clock
 
 from dynamo.features.disks import folders
 from dynamo.features.disks.roster import SILENT_LOOKS, DiskRoster
+from dynamo.features.disks.rules.disk_list import DiskList
 from dynamo.features.multicore.supervisor_messages import ProcessStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.runtime.worker_threads import run_here
@@ -28,7 +29,9 @@ class Host:
         self._clock: Any = Clock()
         self._clock.callFromThread = lambda call, *arguments: call(*arguments)
         config, found = machine.configure("a", "b"), machine.start("a", "b")
-        self.roster = DiskRoster(config, found, self._clock, run_here)
+        self.roster = DiskRoster(
+            config, found.listed or DiskList(), found.seen, self._clock, run_here
+        )
         self.roster.start()
 
     def run(self, ring: tuple[int, ...] = (1, 2), running: tuple[int, ...] = (1, 2)) -> None:

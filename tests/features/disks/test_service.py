@@ -154,6 +154,14 @@ def test_a_second_folder_on_a_disk_takes_half_of_its_size(machine: Machine, smal
     assert (plan.size, plan.room_after) == (GB // 2, plan.room_before)
 
 
+def test_a_disk_with_a_damaged_label_gets_it_back(machine: Machine, small: str) -> None:
+    label = folders.look_at(small).label
+    Path(small, "chunks/label/n1%2F2,store,run,7").mkdir(parents=True)
+    Path(small, folders.LABEL).write_bytes(b'{"node": "\xff')
+    change(machine, add=small, down=["n1/2"])
+    assert folders.look_at(small).label == label
+
+
 def test_the_first_change_keeps_the_data_directory_as_a_disk(machine: Machine) -> None:
     machine.data_dir.mkdir()
     plan = change(machine, add=machine.mount("a"), others=0)

@@ -18,6 +18,7 @@ from tests.features.disks.conftest import GB, Machine
 
 def summary(found: FoundDisks) -> dict[int, tuple[str, int, str]]:
     """Return the name of the folder, the size in GB and the fault of each disk."""
+    assert found.listed is not None
     return {
         d.index: (Path(d.folder).name, d.size // GB, find_fault(d, "n1", found.seen[d.folder]))
         for d in found.listed.disks
@@ -25,7 +26,7 @@ def summary(found: FoundDisks) -> dict[int, tuple[str, int, str]]:
 
 
 def test_a_node_without_disks_stores_nothing_about_them(machine: Machine) -> None:
-    assert find_disks(machine.configure()) is None
+    assert find_disks(machine.configure()).listed is None
     assert not machine.data_dir.exists()
 
 
@@ -54,12 +55,13 @@ def test_the_first_start_labels_nothing_if_a_folder_is_wrong(machine: Machine, w
 
 def test_an_unmounted_disk_is_missed_and_its_mount_point_stays_empty(machine: Machine) -> None:
     folder, _ = machine.mount("a"), machine.mount("b")
-    before = machine.start("a", "b")
+    before = machine.start("a", "b").listed
+    assert before is not None
     machine.unmount("a")
     found = machine.start("a", "b")
     assert summary(found)[1] == ("a", 1, "is not mounted, or has lost its files")
     with pytest.raises(DynamoError):
-        folders.require_label(Path(folder), before.listed.disks[0].id)
+        folders.require_label(Path(folder), before.disks[0].id)
     assert os.listdir(folder) == []
 
 
@@ -81,6 +83,7 @@ def test_a_disk_of_another_node_is_named(machine: Machine) -> None:
 def test_a_later_start_adds_only_a_mounted_folder_that_was_never_a_disk(machine: Machine) -> None:
     old, _ = machine.mount("a"), machine.mount("b")
     listed = machine.start("a", "b").listed
+    assert listed is not None
     folders.update_list(machine.data_dir, lambda _: listed.without(listed.disks[:1]))
     for name in os.listdir(old):
         os.rename(Path(old, name), machine.root / name)
@@ -98,6 +101,16 @@ def test_a_node_with_files_keeps_its_processes_as_disks(machine: Machine) -> Non
     machine.mount("a", 1)
     found = machine.start("a")
     assert summary(found) == {0: ("data", 2, ""), 1: ("process-2", 2, ""), 2: ("a", 1, "")}
+
+
+def test_a_lost_list_does_not_make_the_data_directory_a_disk(machine: Machine) -> None:
+    machine.mount("a")
+    machine.start("a")
+    machine.unmount("a")
+    (machine.data_dir / folders.LIST).unlink()
+    assert machine.start("a").listed is None
+    folders.update_list(machine.data_dir, lambda _: DiskList())  # The ring has told of disks.
+    assert machine.start("a").listed == DiskList()
 
 
 @pytest.mark.parametrize("loss", ["list", "damage", "directory"])

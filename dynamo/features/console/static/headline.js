@@ -83,7 +83,7 @@ function change() {
   if (!cluster.change) return null;
   const {joining, leaving, regrouping = [], partitions_left: partitions, bytes, seconds_left: left} = cluster.change;
   const who = joining.length ? `${names(joining, 3)} takes over its share` : leaving.length ? `${names(leaving, 3)} hands over its data`
-    : regrouping.length ? `${names(regrouping, 3)} gets another number of processes` : "The nodes get other shares of the data";
+    : regrouping.length ? `${names(regrouping, 3)} gets another number of processes` : "Nodes or disks get other shares of the data";
   // The ring shows nodes, so it does not know how many copies move inside of one.
   const done = joining.length || leaving.length || !regrouping.length ? percent(movedShare()) : `${count(partitions)} partitions to go`;
   const time = left == null ? "" : `, about ${duration(left)} left`;

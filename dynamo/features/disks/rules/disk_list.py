@@ -12,6 +12,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 
 
@@ -76,6 +77,9 @@ class Sighting:
     label: Label | None = None
     has_store: bool = False
 
+    member: str = ""
+    """The member whose chunks it has, if it has no label."""
+
     is_empty: bool = False
     """True if it has nothing but a label, and what a new file system has."""
 
@@ -124,6 +128,8 @@ def find_fault(disk: ListedDisk, node: str, seen: Sighting | None) -> str:
         return "was not found in any folder of node.disks"
     if is_at(disk, seen):
         return "is read-only" if seen.is_read_only else ""
+    if seen.member == member_name(node, disk.index):
+        return "has lost its label, which `dynamo disk add` gives back"
     if seen.label is None:
         return seen.fault or "is not mounted, or has lost its files"
     other = "another disk" if seen.label.node == node else f"a disk of {seen.label.node}"
