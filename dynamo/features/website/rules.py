@@ -54,8 +54,8 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
     """The place of the whole site."""
 
 
-class Address(msgspec.Struct, frozen=True):
-    """What a visitor has asked for. The key is decoded, and the query is not."""
+class VisitedUrl(msgspec.Struct, frozen=True):
+    """The URL that a visitor has asked for. The key is decoded, and the query is not."""
 
     scheme: str
     host: str
@@ -90,7 +90,7 @@ def page_of(site: Website, key: str) -> str:
     return key + site.index if not key or key.endswith("/") else key
 
 
-def find_redirect(site: Website, asked: Address, error: int | None) -> tuple[int, str] | None:
+def find_redirect(site: Website, asked: VisitedUrl, error: int | None) -> tuple[int, str] | None:
     """Return the status and the location of the first rule that fits, or None.
 
     `error` is the status with which the file was refused, and None before it was looked for.
@@ -101,7 +101,7 @@ def find_redirect(site: Website, asked: Address, error: int | None) -> tuple[int
     return None
 
 
-def location_of(rule: RedirectRule, asked: Address) -> str:
+def location_of(rule: RedirectRule, asked: VisitedUrl) -> str:
     """Return the address to which a rule sends a visitor, with the query of the request.
 
     On the same host it has only a path, so that it is right behind a proxy too.
@@ -121,7 +121,7 @@ def location_of(rule: RedirectRule, asked: Address) -> str:
     return f"{to.protocol or asked.scheme}://{quote_address(to.host or asked.host)}{path}"
 
 
-def folder_location(asked: Address) -> str:
+def folder_location(asked: VisitedUrl) -> str:
     """Return the address of the folder that a visitor has named without its last slash."""
     folder = msgspec.structs.replace(asked, key=asked.key + "/")
     return location_of(RedirectRule(Redirect()), folder)

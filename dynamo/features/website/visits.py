@@ -19,7 +19,7 @@ from dynamo.features.s3.store import META, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.website import rules
 from dynamo.features.website.hosts import SiteHosts
-from dynamo.features.website.rules import Address, Website
+from dynamo.features.website.rules import VisitedUrl, Website
 from dynamo.http.errors import Answer, error_headers
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.requests import ReadResult
@@ -77,7 +77,7 @@ class Sites:
     async def _answer(self, call: S3Call, site: Website) -> Answer | None:
         request = call.request
         scheme, query = "https" if request.isSecure() else "http", request.head.query
-        asked = Address(scheme, call.header("host") or "", call.key, query.decode("latin-1"))
+        asked = VisitedUrl(scheme, call.header("host") or "", call.key, query.decode("latin-1"))
         if redirect := rules.find_redirect(site, asked, None):
             return _redirect(*redirect)
         key = rules.page_of(site, call.key)
