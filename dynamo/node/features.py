@@ -21,6 +21,8 @@ from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.codes.api import CodesApi
+from dynamo.features.codes.service import Codes, build_downloads
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.old_proposals import OldProposals
 from dynamo.features.conditions.take_over import ProposalTakeOver
@@ -92,6 +94,7 @@ def _build_coordinator_seams(
         quotas=Quotas(replicas.totals),
         locks=BucketLocks(),
         cipher=Encryption(sealing, env.random_bytes),
+        coded=build_downloads(replicas, env),
     )
 
 
@@ -117,7 +120,8 @@ class Features:
         self.mirrors, self.deliveries = _add_deliveries(
             kernel, config, self.changes, self.encryption
         )
-        self.problem_sources = (self.deliveries, self.audit)
+        self.codes = Codes(kernel)
+        self.problem_sources = (self.deliveries, self.audit, self.codes.status)
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
@@ -154,6 +158,7 @@ class Features:
             coordinator, self.encryption.sealing, self.changes, config.cluster.name
         )
         yield BackupApi(catalog).app
+        yield CodesApi(coordinator, self.codes.plans, self.codes.status).app
         yield SettingsApi(coordinator).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app

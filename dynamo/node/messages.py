@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dynamo.features.audit import messages as audit
+from dynamo.features.codes import messages as codes
 from dynamo.features.conditions import messages as conditions
 from dynamo.features.deliveries import messages as deliveries
 from dynamo.features.feed import messages as feed
@@ -14,6 +15,7 @@ from dynamo.kernel.peers.message_table import MessageTable
 
 PEER_MESSAGES = MessageTable(
     audit.MESSAGES,
+    codes.MESSAGES,
     conditions.MESSAGES,
     deliveries.MESSAGES,
     feed.MESSAGES,

@@ -133,8 +133,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.tombstone_collector:TombstoneCollector.step",
-                "    names = self._names()\n",
-                "    names = [name for name in self._names() if self.view.is_healthy(name)]\n",
+                "    names = self.rounds.names()\n",
+                "    names = [n for n in self.rounds.names() if self.view.is_healthy(n)]\n",
             ),
         ),
     ),

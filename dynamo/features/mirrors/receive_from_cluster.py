@@ -47,7 +47,7 @@ from dynamo.http.request import Deletion
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
@@ -154,7 +154,7 @@ class OfferReceiver:
                 self.access.require("DeleteObjectVersion", self.bucket.name, offer.key)
         if step == "join notes":
             assert held is not None
-            await self._join_notes(held, offer, found.replicas)
+            await self._join_notes(held, offer, found)
         elif offer.content_id:
             upload_id, lacking = await self._find_upload(offer)
             if lacking:
@@ -180,9 +180,10 @@ class OfferReceiver:
         elif why := why_locked(held, now_ms, bypass=False):
             raise bad_offer(f"The copy stays as it is. {why}")
 
-    async def _join_notes(self, held: Version, offer: Offer, holders: tuple[str, ...]) -> None:
+    async def _join_notes(self, held: Version, offer: Offer, found: ReadResult) -> None:
         notes = notes_for(offer, self.request.site, held.stamp, self._now())
-        body = StoredBody.of(held, holders) if held.chunks else BufferedBody(b"")
+        has_copies = held.chunks and not held.coded
+        body = self.coordinator.contents.stored(found, held) if has_copies else BufferedBody(b"")
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
 
     async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:

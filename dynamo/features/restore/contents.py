@@ -95,7 +95,7 @@ def upload_again(
 
     body: StoredBody | StreamedBody
     if is_same and version.chunks:
-        body = StoredBody.of(version, found.replicas)
+        body = coordinator.contents.stored(found, version)
     else:
         as_stored = replace(version, meta={})
         body = StreamedBody(coordinator.stream(found, as_stored, 0, version.size), version.size)

@@ -24,7 +24,7 @@ from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.features.tags.rules import tags_of
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
+from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, KEY_META, shown_meta
 from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
@@ -188,7 +188,7 @@ async def _copied_upload(
             meta[KEY_META] = await encryption.wrap(content_key, key)
         etag = etag_of(version.etag)
         return Upload(
-            body=StoredBody.of(version, found.replicas),
+            body=store.coordinator.contents.stored(found, version),
             content_type=kind,
             meta=meta,
             describe=lambda: {"etag": etag},

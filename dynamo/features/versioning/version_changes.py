@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, NoSuchFile, NotReady
-from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody, StoredBody
+from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
 from dynamo.kernel.coordinator.client_left import SOON_S, never_leaves, require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, Upload
@@ -112,11 +112,11 @@ async def _keep_chunks(
     coordinator: Coordinator, found: ReadResult, draft: Version, options: RequestOptions
 ) -> ReceivedBody:
     """Make the replicas keep the chunks that `draft` names until it is stored."""
-    if not draft.chunks:
+    if not draft.chunks or draft.coded:  # No fragment is purged while this request is at work.
         return ReceivedBody(draft)
     quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
     targets = coordinator.contents.targets(found.bucket, _record_of(found), quorum)
-    stored = StoredBody.of(draft, found.replicas)
+    stored = coordinator.contents.stored(found, draft)
     return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
 
 

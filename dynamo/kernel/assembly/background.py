@@ -29,6 +29,7 @@ from dynamo.kernel.repair.index_retention import IndexRetention
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.packing import Packing
 from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
@@ -69,9 +70,9 @@ class BackgroundTasks:
         )
         self.index_maintenance = IndexMaintenance(records, look_s)
         self.bucket_cleanup = BucketCleanup(records, isolated)
-        dice = Random(rng.randbytes(16))
+        self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
         self.tombstone_collector = TombstoneCollector(
-            view, records, clock, dice, cluster.agreed_clock, self._tombstone_keepers
+            view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )
 
         # Bringing partitions to their owners, and taking them from others.

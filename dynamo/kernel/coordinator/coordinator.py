@@ -64,7 +64,7 @@ class Coordinator(BucketOperations):
         super().__init__(replicas, seams.locks)
         self.view, self.clock, self.name = replicas.view, replicas.clock, replicas.view.name
         self.bodies, self.tokens, self.seams = bodies, tokens, seams
-        self.contents = FileContents(replicas, bodies, seams.cipher)
+        self.contents = FileContents(replicas, bodies, seams.cipher, seams.coded)
         self._plain = PlainFiles(replicas)
 
     async def put(

@@ -1,4 +1,4 @@
-"""The five points at which features take part in the coordinator's operations.
+"""The six points at which features take part in the coordinator's operations.
 
 `CoordinatorSeams` has one field for each. If it is None, a request that needs it is refused.
 """
@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol, TypeVar
 import attrs
 
 from dynamo.errors import NotOffered
+from dynamo.kernel.coordinator.bodies.downloads import ChunkOrigin
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import (
@@ -25,7 +26,7 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import Part
-from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.record import Record, RecordId, Version
 
 T = TypeVar("T")
 
@@ -122,6 +123,18 @@ class Cipher(Protocol):
         """Return a function that decrypts the next bytes of a file, from the byte `start` on."""
 
 
+class CodedFiles(Protocol):
+    """The contents that lie in fragments: `dynamo.features.codes.downloads.CodedDownloads`."""
+
+    def origin(
+        self, record_id: RecordId, version: Version, copies: ChunkOrigin
+    ) -> tuple[ChunkOrigin, Sequence[str]]:
+        """Return where the chunks of a version come from, and the holders of its fragments.
+
+        `copies` asks members for full copies. If the version has these, there are no holders.
+        """
+
+
 @attrs.frozen(kw_only=True)
 class CoordinatorSeams:
     """The features of a `Coordinator`. `CoordinatorSeams()` is the Dynamo of the paper."""
@@ -131,6 +144,7 @@ class CoordinatorSeams:
     quotas: QuotaCheck | None = None
     locks: DeletionCheck | None = None
     cipher: Cipher | None = None
+    coded: CodedFiles | None = None
 
 
 def offered(feature: T | None, name: str) -> T:

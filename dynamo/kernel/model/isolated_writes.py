@@ -132,7 +132,8 @@ def _join_history(old_id: bytes, versions: Iterable[Version]) -> Record:
 
 def _copy(version: Version, actor: str, counter: int) -> Version:
     notes = tuple(note for note in version.notes if note.name != NOTE)
-    return msgspec.structs.replace(version, actor=actor, counter=counter, notes=notes)
+    # Fragments belong to the old generation, so the new one gets full copies.
+    return msgspec.structs.replace(version, actor=actor, counter=counter, notes=notes, coded=False)
 
 
 def _rename(actor: str, old_id: bytes) -> str:

@@ -149,6 +149,11 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     """The mark that this version shares with its twins. It is empty without a retry key, and where
     only the latest version is kept."""
 
+    coded: bool = False
+    """True if fragments keep the content (`dynamo.kernel.model.formats.fragments`). A node with
+    this version then needs none of its chunks. Each owner sets it for itself, so it is no part of
+    a fingerprint. It is never taken back, and holds only under the key where it was set."""
+
     def named(self, actor: str, counter: int, stamp: int, twin: bytes = b"") -> Version:
         """Return this draft with the dot `actor` and `counter`, and with `stamp` if it has none."""
         stamp = self.stamp or stamp
@@ -495,14 +500,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return _record(dict(self.context), [best], self.versions, self.replaced, latest=True)
 
     def chunk_lists(self) -> list[tuple[bytes, ...]]:
-        """Return the chunks of each version that has any."""
-        return [version.chunks for version in self.versions if version.chunks]
+        """Return the chunks of each version that needs any on the disk of its record."""
+        return [v.chunks for v in self.versions if v.chunks and not v.coded]
 
     def chunk_digests(self) -> set[bytes]:
-        """Return the digests of all chunks that the versions refer to."""
+        """Return the digests of all chunks in `chunk_lists`."""
         for version in self.versions:
             if version.chunks:
-                return {digest for version in self.versions for digest in version.chunks}
+                return {digest for chunks in self.chunk_lists() for digest in chunks}
         return set()  # This is the usual case, and so it has to be quick.
 
 
@@ -563,6 +568,7 @@ def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
         notes=notes,
         deleted=True,
         stripped=False,
+        coded=False,
     )
 
 

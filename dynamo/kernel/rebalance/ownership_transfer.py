@@ -19,6 +19,7 @@ one, because that member may have sent writes to the present owners only.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Protocol
 
 import attrs
 
@@ -46,6 +47,16 @@ BEGINNING = "The ring is changing. This node copies {left} partitions from other
 log = make_logger()
 
 
+class KeptData(Protocol):
+    """The seam for data that a member keeps beside its records, and must hand over to leave.
+
+    Implemented by `dynamo.features.codes.moving.FragmentMoving`.
+    """
+
+    def why_staying(self) -> str:
+        """Return why this node cannot leave under the present layout yet, or "" if it can."""
+
+
 @attrs.define(eq=False)
 class OwnershipTransfer(Task):
     """The background task that prepares this node for the pending ring."""
@@ -61,6 +72,7 @@ class OwnershipTransfer(Task):
     """Knows which layout each member uses, and tells them when this node is ready."""
 
     read_dependencies: ReadDependencies
+    kept_data: list[KeptData] = attrs.field(factory=list)
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
@@ -262,6 +274,9 @@ class OwnershipTransfer(Task):
                 f"This node must first copy what {_listed(leavers)} has, before it leaves. If it "
                 "is down, start it again, or remove it if it is gone for good."
             )
+        if not coming.has_member(self.puller.context.view.name):
+            for why in filter(None, (each.why_staying() for each in self.kept_data)):
+                return why
         return self.hint_transfer.why(coming)
 
     # What the log says.

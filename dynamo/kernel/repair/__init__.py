@@ -2,7 +2,7 @@
 
 hinted_handoff       handoff      delivers the writes that a member has missed
 anti_entropy         antientropy  compares Merkle trees; `partition_sync` repairs a difference
-tombstone_collector  tombstones   forgets deletes when all members agree
+tombstone_collector  tombstones   forgets deletes when all members agree (`purge_rounds`)
 bucket_cleanup       reaper       frees deleted buckets; `isolated_files` saves what must stay
 scrub                scrub        reads the disk to find damage; `chunk_audit` after a rebuild
 corruption_repair    mending      fetches what is damaged from other nodes

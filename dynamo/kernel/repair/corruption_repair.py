@@ -20,7 +20,7 @@ corrupt until a client overwrites or deletes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, TimeoutError
@@ -60,6 +60,13 @@ GIVEN_UP_S = 60.0
 log = make_logger()
 
 
+class ChunkRebuilder(Protocol):
+    """The seam for chunks that can be computed: `dynamo.features.codes.moving.FragmentMoving`."""
+
+    def chunk_lost(self, digest: bytes) -> None:
+        """Learn that this node needs a chunk that no other node has sent. This may be repeated."""
+
+
 @attrs.define(eq=False)
 class CorruptionRepair(Task):
     """The background task that repairs this node's corrupt records and chunks."""
@@ -75,6 +82,7 @@ class CorruptionRepair(Task):
     defaults: Defaults
     metrics: Metrics
     tell: Tell
+    rebuilders: list[ChunkRebuilder] = attrs.field(factory=list)
     repaired: int = 0
     _busy_since: float | None = None
     """Time since which anything has been waiting for its repair, None if nothing is."""
@@ -301,6 +309,8 @@ class CorruptionRepair(Task):
             await self.records.chunks.write(digest, data)
         except DynamoError as error:
             log.debug("Chunk {name} could not be fetched yet: {why}", name=digest.hex(), why=error)
+            for rebuilder in self.rebuilders:
+                rebuilder.chunk_lost(digest)
             return False
         self.repaired += 1
         log.info("Chunk {name} is repaired", name=digest.hex())

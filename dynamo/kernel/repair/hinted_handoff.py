@@ -190,7 +190,7 @@ class HintedHandoff(Task):
             calls.append(Deferred.fromCoroutine(self._send(target, self._merge(hint, record), row)))
             rows.append(row)
             hints.append(hint)
-            size += sum(version.size for version in record.versions)
+            size += sum(version.size for version in record.versions if not version.coded)
             if size > BATCH_BYTES:
                 break
         outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
@@ -275,7 +275,7 @@ class HintedHandoff(Task):
         if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
             return  # The few chunks are sent together with the record.
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
-        chunks = [digest for version in record.versions for digest in version.chunks]
+        chunks = [digest for each in record.chunk_lists() for digest in each]
         context, done = self._sent.pop(row, (record.context, 0))
         done = done if context == record.context else 0
         holders = [self.view.replica(self.view.name), *other_members(self.view, replica.name)]
@@ -299,7 +299,7 @@ class HintedHandoff(Task):
         """
         record_id, record = (merge.bucket_id, merge.key), merge.record
         context, done = self._confirmed.pop(row, (record.context, 0))
-        chunks = [digest for version in record.versions for digest in version.chunks]
+        chunks = [digest for each in record.chunk_lists() for digest in each]
         if not chunks or not self.records.read_owned_and_held(*record_id, whole=False)[1].versions:
             return  # An owner keeps its own copy.
         done = done if context == record.context else 0

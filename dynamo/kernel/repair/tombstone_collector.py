@@ -2,8 +2,7 @@
 
 A tombstone has to outlive all older versions of its key. No timer can tell when that is, because a
 member may be down for a year and still hold one (riak_kv issue 679). So the first owner of a key
-asks every member. `dynamo.kernel.replica.tombstone_responder` describes the four requests. One of
-them covers many keys.
+asks every member four questions (`dynamo.kernel.repair.purge_rounds`), each about many keys.
 
 The attempt ends if a member is down, holds another version of the key, or has stored something for
 it meanwhile. It is made again later. If a crash leaves the tombstone on some owners only,
@@ -20,47 +19,31 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from random import Random
 from typing import Protocol
 
 import attrs
-from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
-from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke
+from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
-from dynamo.kernel.replica.tombstone_responder import ring_of
+from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import PurgeCandidate
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.control_messages import PurgeCandidate, TombstoneCheck, TombstonePurge
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_results
 
 BATCH = 128
 """Tombstones in one request. Every member looks them all up between two of its commits."""
 
 ROWS = 1024
 """Tombstones that are looked at to fill one request."""
-
-POLL_S = 0.1
-POLLS_MAX = 200
-"""Number of times that a member is asked if its earlier work has ended, before the attempt is
-given up."""
-
-ROUNDS = 2**62
-"""Each attempt has a random number below this."""
 
 log = make_logger()
 
@@ -86,8 +69,7 @@ class TombstoneCollector(Task):
 
     view: ClusterView
     records: RecordStore
-    clock: IReactorTime
-    rng: Random
+    rounds: PurgeRounds
     agreed_clock: AgreedClock
     keepers: Sequence[TombstoneKeeper]
 
@@ -103,15 +85,9 @@ class TombstoneCollector(Task):
         if not self.pending():
             self._note("")
             return False
-        if self.view.layout.stage != "steady":
-            self._note("the ring is changing")
-            return False
-        names = self._names()
-        away = [name for name in names if not self.view.is_healthy(name)]
-        if away:
-            partly = hosts_of(name for name in names if name not in away)
-            who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(away))
-            self._note(f"{who} must be up, because all members have to agree")
+        names = self.rounds.names()
+        if why := self.rounds.why_waiting(names):
+            self._note(why)
             return False
         await self._load()
         batch = self._next_batch()
@@ -132,13 +108,6 @@ class TombstoneCollector(Task):
     def pending(self) -> int:
         """Return how many tombstones this node holds as an owner."""
         return tombstone_index.count(self.records.engine.view())
-
-    def _names(self) -> list[str]:
-        """Return the members to ask: those of the ring, and those that are about to join it."""
-        names = {member.name for member in self.view.ring.members}
-        joining = [m for m in self.view.members() if m.role == "joining"]
-        names.update(m.name for m in joining if m.liveness in ("alive", "suspect"))
-        return sorted(names)
 
     async def _load(self) -> None:
         """Bring the records that `_next_batch` looks at into memory, if the disk is slow."""
@@ -204,71 +173,16 @@ class TombstoneCollector(Task):
 
     async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
         """Send the four requests to all members. Return how many tombstones left this disk."""
-        me, ring, number = self.view.name, ring_of(self.view), self.rng.randrange(ROUNDS)
-        check_request = control_messages.TombstoneCheck(me, ring, number, tuple(batch))
-        batch = _agreed(batch, await self._ask_all(names, check_request))
-        if not batch:
+        purged = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
+        if purged is None:
             self._note("an owner has another version, or hints for it are still on their way")
+        if purged is None or not purged.agreed:
             return 0
-        fences = await all_results(self._drain_member(name, ring) for name in names)
-        keys = tuple([(bucket_id, key) for bucket_id, key, _ in batch])
-        fence_request = control_messages.TombstoneFence(me, ring, number, keys, tuple(fences))
-        batch = _agreed(batch, await self._ask_all(names, fence_request))
-        if not batch:
-            return 0
-        gone = await self._purge(names, control_messages.TombstonePurge(me, number, tuple(batch)))
+        gone = len(purged.answers[-1])
         self._note("")
         self.purged += gone
         log.debug("{n} tombstones were deleted on all members", n=gone)
         return gone
-
-    async def _drain_member(self, name: str, ring: str) -> MessageOrigin:
-        """Wait until a member has ended all work that began before the check. Return its fence.
-
-        It takes two rounds. When the first ends, the member names the fence. The second waits for
-        the requests that it had sent before, so that the fence refuses none that is still wanted.
-        """
-        reply = await self._ask_to_drain(name, ring, 0)
-        for _ in range(2):
-            fence = reply.fence
-            moment, polls = reply.mark, 0
-            reply = await self._ask_to_drain(name, ring, moment)
-            while not reply.ended:
-                polls += 1
-                if polls > POLLS_MAX:
-                    raise NotReady(f"{name} has requests in progress that do not end.")
-                await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
-                reply = await self._ask_to_drain(name, ring, moment)
-        return fence
-
-    async def _ask_to_drain(
-        self, name: str, ring: str, moment: int
-    ) -> control_messages.TombstoneDrainReply:
-        reply = await self.view.replica(name).call(control_messages.TombstoneDrain(ring, moment))
-        if not isinstance(reply, control_messages.TombstoneDrainReply):
-            raise PeerBroke(name, "did not say whether its earlier requests have ended")
-        return reply
-
-    async def _ask_all(self, names: Sequence[str], op: PeerRequest) -> list[tuple[bool, ...]]:
-        """Return the answers of all members. Raises the first error when all calls have ended."""
-        replies = await all_results([self.view.replica(name).call(op) for name in names])
-        answers = []
-        for name, reply in zip(names, replies, strict=True):
-            if not isinstance(reply, control_messages.TombstoneCheckReply):
-                raise PeerBroke(name, "did not answer about tombstones")
-            answers.append(reply.yes)
-        return answers
-
-    async def _purge(self, names: Sequence[str], request: control_messages.TombstonePurge) -> int:
-        """Delete the tombstones on all members. Return how many this node deleted.
-
-        This node is the last. If another one fails, this node still has the tombstone, and so it
-        will try again.
-        """
-        others = [self.view.replica(name).call(request) for name in names if name != self.view.name]
-        await all_results(others)
-        reply = await self.view.replica(self.view.name).call(request)
-        return len(reply.yes) if isinstance(reply, control_messages.TombstoneCheckReply) else 0
 
     def _note(self, why: str) -> None:
         """Remember why nothing can be deleted.
@@ -279,10 +193,3 @@ class TombstoneCollector(Task):
             self.waits_for = why
             if why:
                 log.debug("Tombstones of deleted files are kept for now: {why}", why=why)
-
-
-def _agreed(batch: list[PurgeCandidate], answers: list[tuple[bool, ...]]) -> list[PurgeCandidate]:
-    """Return those of the batch that every member agreed to."""
-    if any(len(yes) != len(batch) for yes in answers):
-        return []
-    return [candidate for i, candidate in enumerate(batch) if all(yes[i] for yes in answers)]

@@ -19,13 +19,14 @@ they belong to, so a change between two of them ends the attempt.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.fences import RequestFences
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -65,10 +66,14 @@ class TombstoneResponder:
             control_messages.TombstonePurge: self._purge,
         }
 
+    def begin_round(self, sender: str, ring: str, number: int, keys: Sequence[RecordId]) -> None:
+        """Begin to answer the first question. Call this before looking at the keys, so that no
+        write can slip in between. Raises `NotReady` while the ring changes."""
+        self._require_same_ring(ring, len(keys))
+        self.records.watches.watch(sender, number, keys)
+
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
-        self._require_same_ring(op.ring, len(op.graves))
-        # Watch the keys before looking at them, so that no write can slip in between.
-        self.records.watches.watch(op.sender, op.number, [(i, key) for i, key, _ in op.graves])
+        self.begin_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
         looked = purge.can_purge(self.records, op.graves, self.wall_ms())
         return looked.addCallback(lambda clean: control_messages.TombstoneCheckReply(tuple(clean)))
 

@@ -19,6 +19,7 @@ from msgspec.structs import force_setattr, replace
 from dynamo.errors import Corrupt
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.kernel.ring.layout.layout import Layout
@@ -262,6 +263,7 @@ CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
 PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")
+FRAGMENT: RowCodec[Fragment] = RowCodec(Fragment, "fragments")
 STATE: RowCodec[Bucket] = RowCodec(Bucket, "buckets")
 SIGHTING: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
 BUCKET: Codec[Bucket] = Codec(Bucket)

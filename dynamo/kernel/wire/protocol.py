@@ -39,6 +39,9 @@ AUDITS_AND_TRACES = TWIN_TRIES
 DISK_SIZES = TWIN_TRIES
 """The members of a ring may have sizes, by which hosts divide their partitions."""
 
+CODED_FILES = TWIN_TRIES
+"""Members keep fragments, and versions whose content lies in these."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

@@ -27,7 +27,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
-from dynamo.kernel.coordinator.seams import Cipher, offered
+from dynamo.kernel.coordinator.seams import Cipher, CodedFiles, offered
 from dynamo.kernel.coordinator.write_order import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
@@ -36,7 +36,7 @@ from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
 from dynamo.kernel.model.formats.versions import record_key
-from dynamo.kernel.model.record import Version
+from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 
 
@@ -47,6 +47,7 @@ class FileContents:
     replicas: Replicas
     bodies: BodyTransfer
     cipher: Cipher | None
+    coded: CodedFiles | None
     _known_parts: PartsCache = attrs.field(factory=PartsCache)
 
     async def receive(
@@ -110,6 +111,19 @@ class FileContents:
         again = replace(upload, body=StreamedBody(pieces, draft.size))
         again = await offered(self.cipher, "encryption").protect(again, bucket)
         return await self.bodies.receive(again, targets, write)
+
+    def stored(self, found: ReadResult, version: Version) -> StoredBody:
+        """Return the chunks of a version that is not stripped, as the body of another write."""
+        origin, keepers = self._origin(found, version)
+        return StoredBody(
+            size=version.size,
+            etag=version.etag,
+            chunk_size=version.chunk_size,
+            chunks=version.chunks,
+            sizes=version.sizes,
+            holders=tuple([keeper.name for keeper in keepers]),
+            origin=origin,
+        )
 
     def stream(
         self,
@@ -192,8 +206,7 @@ class FileContents:
         """
         if not version.stripped:
             return ChunkList(version.chunks, version.sizes)
-        key = record_key(found.key, found.version_id) if found.version_id else found.key
-        op = ChunkListRead(found.bucket.bucket_id, key.encode(), version.id, start, stop)
+        op = ChunkListRead(*_record_id(found), version.id, start, stop)
         names = self._best_first(*found.replicas, *found.clocks, *self._owners(found))
         return await fetch_chunk_list(self.replicas.replication, names, op, self.bodies.timeout)
 
@@ -238,9 +251,12 @@ class FileContents:
         # The replicas that answered the read most likely have the chunks. Any other node may have
         # them too, because it was a fallback or owned the key before the ring changed.
         holders = [view.replica(name) for name in self._best_first(*found.replicas, *ranking)]
-        keeping = dict.fromkeys([*found.replicas, *self._owners(found)])
-        keepers = [view.replica(name) for name in keeping if view.is_healthy(name)]
-        return self.bodies.source(holders), keepers
+        origin: ChunkOrigin = self.bodies.source(holders)
+        keeping: Sequence[str] = ()
+        if self.coded is not None and version.chunk_size:
+            origin, keeping = self.coded.origin(_record_id(found), version, origin)
+        keeping = keeping or [*dict.fromkeys([*found.replicas, *self._owners(found)])]
+        return origin, [view.replica(name) for name in keeping if view.is_healthy(name)]
 
     def _owners(self, found: ReadResult) -> Sequence[str]:
         copies = found.bucket.properties.n or self.replicas.buckets.defaults.n
@@ -255,6 +271,11 @@ class FileContents:
         """
         view = self.replicas.view
         return sorted(dict.fromkeys(names), key=lambda n: (not view.is_healthy(n), n != view.name))
+
+
+def _record_id(found: ReadResult) -> RecordId:
+    key = record_key(found.key, found.version_id) if found.version_id else found.key
+    return found.bucket.bucket_id, key.encode()
 
 
 async def _at_once(body: bytes) -> AsyncGenerator[bytes, None]:

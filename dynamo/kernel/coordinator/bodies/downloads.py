@@ -111,6 +111,9 @@ class ChunkOrigin(Protocol):
     async def fetch(self, span: ChunkSpan) -> bytes:
         """Return the verified bytes of a span. Raises `MissingChunks`."""
 
+    async def fetch_whole(self, digest: bytes) -> bytes:
+        """Return all bytes of a chunk. Raises `MissingChunks`."""
+
 
 class ChunkSource:
     """The nodes that may have the chunks of one file, in the order in which to ask them.

@@ -23,7 +23,12 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
 from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
-from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkLease, ChunkSource
+from dynamo.kernel.coordinator.bodies.downloads import (
+    SILENT_S,
+    ChunkLease,
+    ChunkOrigin,
+    ChunkSource,
+)
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.documents import make_documents
@@ -94,17 +99,8 @@ class StoredBody:
     holders: tuple[str, ...]
     """Members to fetch missing chunks from, the best first."""
 
-    @classmethod
-    def of(cls, version: Version, holders: tuple[str, ...]) -> StoredBody:
-        """Return the body of a version in chunks, which the `holders` are likely to have."""
-        return cls(
-            size=version.size,
-            etag=version.etag,
-            chunk_size=version.chunk_size,
-            chunks=version.chunks,
-            sizes=version.sizes,
-            holders=holders,
-        )
+    origin: ChunkOrigin | None = None
+    """If given, it sends the chunks, and the `holders` only keep them meanwhile."""
 
     @property
     def length(self) -> int | None:
@@ -149,6 +145,9 @@ class BodyTransfer:
     budget: MemoryBudget
     in_thread: Run = run_here
     """Runs the encryption and the hashing of a large chunk."""
+    inline_max: int = INLINE_MAX
+    chunk_bytes: int = CHUNK_BYTES
+    """The simulator lowers both, so that small files have many chunks."""
     _silence: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -166,10 +165,10 @@ class BodyTransfer:
         length = upload.body.length
         if length is not None and length > self.max_bytes:
             raise TooLarge("body", self.max_bytes)
-        if length is None or length > INLINE_MAX:
+        if length is None or length > self.inline_max:
             targets()  # If too few of them are up, the client need not send the body.
-        first = await upload.body.read(INLINE_MAX + 1)
-        if len(first) > INLINE_MAX or (first and upload.in_chunks):
+        first = await upload.body.read(self.inline_max + 1)
+        if len(first) > self.inline_max or (first and upload.in_chunks):
             return await self._take_chunks(upload, first, targets(), write)
         etag = blake3(first).hexdigest() if upload.describe is None else ""
         body = first if upload.encrypt is None else upload.encrypt(first)
@@ -183,7 +182,7 @@ class BodyTransfer:
         chunks: list[bytes] = []
         size = 0
         try:
-            piece = first + await upload.body.read(CHUNK_BYTES - len(first))
+            piece = first + await upload.body.read(self.chunk_bytes - len(first))
             while piece:
                 size += len(piece)
                 if size > self.max_bytes:
@@ -199,13 +198,13 @@ class BodyTransfer:
                 spread.send(digest, piece, room)
                 del piece  # The client may take long for the next one.
                 await self._wait_for_room(spread)
-                piece = await upload.body.read(CHUNK_BYTES)
+                piece = await upload.body.read(self.chunk_bytes)
             await spread.complete(self.timeout)
         except BaseException:
             spread.discard(chunks)
             raise
         etag = maker.etag()
-        draft = _draft(upload, write, size, etag, chunk_size=CHUNK_BYTES, chunks=tuple(chunks))
+        draft = _draft(upload, write, size, etag, chunk_size=self.chunk_bytes, chunks=tuple(chunks))
         return ReceivedBody(draft, targets.names, spread.upload)
 
     async def _wait_for_room(self, spread: ChunkFanOut) -> None:
@@ -238,7 +237,7 @@ class BodyTransfer:
             if is_target and draft.chunks:
                 await here.call(peer_messages.ChunksMissing(draft.chunks, spread.upload))
             for digest in draft.chunks:
-                room = await self.budget.take(CHUNK_BYTES)
+                room = await self.budget.take(self.chunk_bytes)
                 try:
                     data = await here.read_chunk(digest)
                 except BaseException:
@@ -272,7 +271,7 @@ class BodyTransfer:
         if len(stored.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in stored.holders]
-        source, spread = self.source(holders), self._fan_out(targets, write)
+        source, spread = stored.origin or self.source(holders), self._fan_out(targets, write)
         lease = ChunkLease(spread.upload.hex(), stored.chunks, holders, self.clock)
         is_kept = False
 

@@ -6,6 +6,7 @@ are here, and the rules for their use are with the features. None of them may ch
     versions      keys and ids of old versions, delete markers, and the documents that ask for them
     notes         notes of a version that decide a merge, such as locks
     proposals     conditional writes that are not decided yet
+    fragments     the part of a coded file that one member keeps
     metadata      the kinds of names in the metadata of a version
     authors       who has made a version
     encryption    the document of a bucket that encrypts its files

@@ -28,6 +28,7 @@ TABLES = (
     "bodies",
     "proposals",
     "feeds",
+    "fragments",
 )
 """All tables:
 
@@ -43,6 +44,7 @@ TABLES = (
 - `bodies`: bodies that are stored apart from their records
 - `proposals`: conditional writes that this node has accepted, until their decision arrives
 - `feeds`: which files have changed, in buckets that somebody listens to
+- `fragments`: the parts of coded files that this node keeps
 """
 
 

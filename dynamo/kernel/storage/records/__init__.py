@@ -2,7 +2,8 @@
 
 - The door: `record_store` for writes, `record_reader` for reads, `hooks` for features.
 - Jobs: `record_jobs` writes and merges, `purge` deletes for good, `row_repair` mends.
-- Rows: `record_rows`, `bodies`, `hints`, `proposal_rows`, and `row_keys` for long keys.
+- Rows: `record_rows`, `bodies`, `hints`, `proposal_rows`, `fragment_rows`, and `row_keys` for long
+  keys.
 - Indexes: `key_index`, `merkle_index`, `tombstone_index`.
 - Counts: `actor_epochs`, `bucket_sizes`, `recount`. `commit_effects` has what one job has changed,
   and `commit_summary` what a whole commit has.

@@ -33,6 +33,7 @@ from dynamo.kernel.storage.facts import write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
 from dynamo.kernel.storage.row_codec import META, REFS
+from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
 
 AT_ONCE = 2000
 """About how many chunks one job counts. Other writes wait for some milliseconds then. With smaller
@@ -90,6 +91,8 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
     """Count the chunk references of a changed record, and note which chunks are unused now."""
     if not any(map(_CHUNKS, old.versions + new.versions)):
         return
+    if any(version.coded for version in new.versions):
+        raise_format(txn, CODED_FILES)  # An earlier release would take its chunks for lost.
     was, now = old.chunk_lists(), new.chunk_lists()
     if was == now:
         return

@@ -21,6 +21,8 @@ can tell what the row held, the row is unrecoverable, and the next write replace
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import msgspec
 
 from dynamo.errors import Corrupt
@@ -168,6 +170,22 @@ def put_record(
     _write(txn, effects, table, bucket_id, key, old, new)
     if table == RECORDS:
         _index(txn, effects, bucket_id, key, old, new)
+
+
+def mark_coded(
+    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, ids: Container[str]
+) -> tuple[Record, Record]:
+    """Note that fragments keep some versions of an owned record, and free their chunks.
+
+    Return the record before and after. Its file is the same, so no index or hook learns of this.
+    """
+    kept = look(txn, RECORDS, bucket_id, key)
+    old, replace = kept.record, msgspec.structs.replace
+    versions = [replace(v, coded=True) if v.id in ids and v.chunks else v for v in old.versions]
+    new = old if kept.is_corrupt else replace(old, versions=tuple(versions))
+    if new != old:
+        _write(txn, effects, RECORDS, bucket_id, key, old, new)
+    return old, new
 
 
 def delete_record(

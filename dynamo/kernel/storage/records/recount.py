@@ -17,12 +17,13 @@ from dynamo.kernel.storage.records import (
     actor_epochs,
     bucket_sizes,
     chunk_references,
+    fragment_rows,
     proposal_rows,
     row_keys,
 )
 from dynamo.kernel.storage.records.bucket_sizes import NO_FILES, BucketSize
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import FRAGMENT, RECORD_ROWS
 
 ROWS = 1000
 """Rows that one step reads. This takes some milliseconds."""
@@ -45,6 +46,7 @@ class Recount:
         self._snapshot = snapshot
         self._request = snapshot.get("meta", actor_epochs.DOUBTFUL)
         self._rows = ((t, *row) for t in RECORD_ROWS for row in snapshot.scan(t, b""))
+        self._fragments = snapshot.scan(fragment_rows.FRAGMENTS, b"")
         self._surplus: Counter[bytes] = Counter()
         """For each chunk, by how much its stored count is too high."""
         self._ranges = row_keys.Ranges()
@@ -67,6 +69,9 @@ class Recount:
             if table == "records":
                 base, rest = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
                 bucket_sizes.count_change(self._found, base, rest, EMPTY, record)
+        for row, data in islice(self._fragments, ROWS - seen):
+            seen += 1
+            self._surplus.subtract(set(FRAGMENT.decode(row, data).own_chunks))
         if seen:
             return True
         for number in chunk_references.list_numbers(self._snapshot):

@@ -38,6 +38,7 @@ from dynamo.kernel.storage.records import (
     bodies,
     bucket_sizes,
     chunk_references,
+    fragment_rows,
     hints,
     key_index,
     record_rows,
@@ -147,6 +148,7 @@ class Rebuild:
         ]
         self._in_batches(self._rows(hints.HINTS), self._check_hint)
         self._derive_all(HELD)
+        self._in_batches(self._rows(fragment_rows.FRAGMENTS, BODY_ROWS), _count_fragment, BODY_ROWS)
         self.losses.has_unknown = self._is_behind or (is_index_lost and bool(self.gaps["records"]))
         self.losses.has_lost_buckets = bool(self.gaps["buckets"])
 
@@ -388,6 +390,16 @@ def _apply_changes(txn: Transaction, number: bytes, data: bytes) -> None:
     for entry in key_index.CHANGED.decode(data):
         key_index.put_row(txn, key_index.index_row(entry.bucket_id, entry.key), entry)
     txn.delete(CHANGES, number)
+
+
+def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
+    """Count the chunks of a fragment. One that is corrupt goes, and is rebuilt from the others."""
+    fragment = fragment_rows.read_sound_row(txn, row)
+    if fragment is None:
+        txn.delete(fragment_rows.FRAGMENTS, row)
+        return
+    for digest in sorted(set(fragment.own_chunks)):
+        chunk_references.change_references(txn, digest, 1)
 
 
 def _take_body(txn: Transaction, row: bytes, data: bytes) -> None:

@@ -22,6 +22,7 @@ FORMATS = {
     4: "table `proposals`, and the rows of conditional writes",
     5: "logs in table `feeds`",
     6: "layouts whose members have sizes",
+    7: "table `fragments`, and versions that are coded",
     8: "compressed chunks",
 }
 """Every format that this release can read, with what it has added."""
@@ -31,6 +32,9 @@ USUAL = 3
 
 SIZED_MEMBERS = 6
 """The format of a store that has had a layout with disks."""
+
+CODED_FILES = 7
+"""The format of a store that has had a fragment or a coded version."""
 
 COMPRESSED_CHUNKS = 8
 """Earlier releases would take such chunks for corrupt ones."""

@@ -1,0 +1,103 @@
+"""Asks the holders of some files for their fragments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Literal, NamedTuple
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, PeerBroke
+from dynamo.features.codes.messages import Answer, CodedFile, KeepFragments, KeepReply
+from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.kernel.hosts import hosts_of
+from dynamo.runtime.outcomes import all_results
+from dynamo.text.phrases import spoken_names
+
+CHUNKS_AT_ONCE = 2000
+"""The files of one request have about so many chunks, if there are several."""
+
+
+class Verdict(NamedTuple):
+    """The answers of all holders about one file."""
+
+    word: Literal["kept", "later", "away", "lost", "failed"]
+    """`kept` if all have said yes. `later` if some are still at work. `away` if only holders that
+    are down, or wait for these, have not said yes."""
+
+    why: str = ""
+
+
+def why_away(names: Iterable[str]) -> str:
+    """Return the sentence that says which holders are needed."""
+    return f"{spoken_names(hosts_of(names))} must be up to keep fragments."
+
+
+@attrs.define(eq=False)
+class Asker:
+    """The part of a task that sends `KeepFragments`."""
+
+    plans: Plans
+    share: float = 1.0
+    """The lowest share of time that a holder allowed in the last round."""
+
+    async def ask(
+        self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
+    ) -> list[Verdict]:
+        """Ask all holders that are up, and return a verdict for each file."""
+        holders = [plan.holders(file.key) for file in files]
+        away = [self.plans.away(names) for names in holders]
+        asked: dict[tuple[str, bool], list[int]] = {}
+        for at, names in enumerate(holders):
+            for name in names.keys() - away[at]:
+                asked.setdefault((name, bool(away[at])), []).append(at)
+        answers: list[dict[Answer, list[str]]] = [{} for _ in files]
+
+        async def ask_holder(name: str, is_sparing: bool, places: list[int]) -> None:
+            some = tuple([files[at] for at in places])
+            op = KeepFragments(plan.bucket_id, plan.terms, some, frees, is_sparing)
+            said, why = await self._ask_holder(name, op)
+            for at, answer in zip(places, said, strict=True):
+                answers[at].setdefault(answer, []).append(why)
+
+        self.share = 1.0
+        await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
+        return [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
+
+    async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
+        """Return a holder's answers, and the reason for a `no`. It gets the lists that it needs."""
+        try:
+            bare = tuple([CodedFile(file.key, file.content) for file in op.files])
+            reply = await self._call(name, replace(op, files=bare))
+            answers = list(reply.answers)
+            if places := [at for at, answer in enumerate(answers) if answer == "list"]:
+                why, whole = reply.why, tuple([op.files[at] for at in places])
+                reply = await self._call(name, replace(op, files=whole))
+                for at, answer in zip(places, reply.answers, strict=True):
+                    answers[at] = answer
+                return answers, reply.why or why
+        except DynamoError as error:
+            return ["no"] * len(op.files), str(error)
+        return answers, reply.why
+
+    async def _call(self, name: str, op: KeepFragments) -> KeepReply:
+        reply = await self.plans.view.replica(name).call(op)
+        if not isinstance(reply, KeepReply) or len(reply.answers) != len(op.files):
+            raise PeerBroke(name, "did not answer about fragments")
+        self.share = min(self.share, reply.share)
+        return reply
+
+
+def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> Verdict:
+    """Return the verdict on a file. `answers` has a reason for each holder with each answer."""
+    if len(answers.get("yes", ())) == holders:
+        return Verdict("kept")
+    if "lost" in answers:
+        return Verdict("lost", "Too few fragments are left of a file.")
+    if "later" in answers and ("no" not in answers or away):
+        return Verdict("later")
+    if "no" in answers or not away:
+        return Verdict("failed", answers.get("no", ["A holder gave no answer."])[0])
+    return Verdict("away", why_away(away))

@@ -1,0 +1,182 @@
+"""Makes the fragments of this member, a slice at a time.
+
+A fragment may have hundreds of gigabytes. Its build goes on only while somebody asks for it, so the
+pauses of the asker's task hold here too. Until its row is stored, its chunks are kept like those of
+an upload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock, DeferredSemaphore
+
+from dynamo.errors import DynamoError, NotReady, StorageFull
+from dynamo.features.codes.parity import make_parity
+from dynamo.features.codes.reading import FragmentReader, Readers
+from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.runtime.outcomes import all_results
+
+BUILDS_AT_ONCE = 4
+CHUNKS_AT_ONCE = 4
+"""Chunks of a data fragment that are fetched and written at the same time."""
+
+BUILDS_MAX = 256
+"""Builds that a member keeps in memory. Further files have to wait."""
+
+IDLE_S = 60.0
+"""Seconds after which a build is given up if nobody has asked for it."""
+
+FULL_S = 10.0
+"""Seconds for which no build begins after the disk was full."""
+
+
+@attrs.define(eq=False)
+class Build:
+    """A fragment that is being made."""
+
+    plan: CodePlan
+    row: bytes
+    fragment: Fragment
+    """It still lacks its parity."""
+
+    reader: FragmentReader
+    upload: bytes
+    """The name under which its chunks are kept."""
+
+    asked_at: float = 0.0
+    made: list[bytes] = attrs.field(factory=list)
+    """Its chunks so far."""
+
+    sizes: list[int] = attrs.field(factory=list)
+    error: DynamoError | None = None
+    is_over: bool = False
+    turn: DeferredLock = attrs.field(factory=DeferredLock)
+
+    @property
+    def is_complete(self) -> bool:
+        """Return True if all its chunks are made."""
+        k, index, chunks = self.fragment.k, self.fragment.index, self.fragment.chunks
+        return len(self.made) >= len(range(index if index < k else 0, len(chunks), k))
+
+
+@attrs.define(eq=False)
+class Builder:
+    """The builds of one member."""
+
+    readers: Readers
+    records: RecordStore
+    builds: dict[bytes, Build] = attrs.field(factory=dict)
+    """By the row of the fragment."""
+
+    watchers: list[Callable[[Build], None]] = attrs.field(factory=list)
+    """Called with each build whose row is stored."""
+
+    built: int = 0
+    _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
+    _begun: int = 0
+    _full_until: float = 0.0
+
+    def begin(self, plan: CodePlan, row: bytes, fragment: Fragment) -> Build:
+        """Return a new build. Raises `StorageFull` and `NotReady`."""
+        if self.readers.clock.seconds() < self._full_until:
+            raise StorageFull(f"The disk of {self.readers.plans.view.name} is full.")
+        if len(self.builds) >= BUILDS_MAX:
+            raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
+        self._begun += 1
+        reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
+        build = self.builds[row] = Build(plan, row, fragment, reader, b"fragment %d" % self._begun)
+        return build
+
+    async def advance(self, build: Build, until: float) -> None:
+        """Go on with a build until this time. If it fails, it ends with an `error`."""
+        build.asked_at = self.readers.clock.seconds()
+        async with build.turn, self._slots:
+            try:
+                while not build.is_over and self.readers.clock.seconds() < until:
+                    await (self._store(build) if build.is_complete else self._make_next(build))
+            except DynamoError as error:
+                build.error = error
+                if isinstance(error, StorageFull):
+                    self._full_until = self.readers.clock.seconds() + FULL_S
+            if build.error is not None or not build.made:
+                self._end(build)
+
+    def drop_unwanted(self) -> None:
+        """Give up the builds that nobody asks for any more, and those under old terms."""
+        oldest, plans = self.readers.clock.seconds() - IDLE_S, self.readers.plans
+        for build in list(self.builds.values()):
+            is_current = plans.are_current(build.plan.bucket_id, build.plan.terms)
+            if not build.turn.locked and (build.asked_at < oldest or not is_current):
+                self._end(build)
+
+    async def make_chunk(self, reader: FragmentReader, fragment: Fragment, number: int) -> bytes:
+        """Return the chunk that a stored fragment has of the stripe `number`."""
+        if fragment.index < fragment.k:
+            return await reader.fetch(fragment.chunks[number * fragment.k + fragment.index])
+        return (await self._make_parity(reader, fragment, number))[0]
+
+    async def _make_next(self, build: Build) -> None:
+        fragment, done = build.fragment, len(build.made)
+        if fragment.index < fragment.k:
+            first, k = done * fragment.k + fragment.index, fragment.k
+            digests = list(fragment.chunks[first : first + CHUNKS_AT_ONCE * k : k])
+            chunks = await build.reader.fetch_all(digests)
+        else:
+            parity, sizes = await self._make_parity(build.reader, fragment, done)
+            digests, chunks = [digest_of(parity)], [parity]
+            build.sizes += sizes
+        view = self.readers.plans.view
+        write = view.replica(view.name).write_chunk
+        build.made += digests
+        await all_results(write(d, c, build.upload) for d, c in zip(digests, chunks, strict=True))
+
+    async def _make_parity(
+        self, reader: FragmentReader, fragment: Fragment, number: int
+    ) -> tuple[bytes, list[int]]:
+        """Return the parity chunk of a stripe, and the lengths of its data chunks."""
+        k = fragment.k
+        chunks = await reader.fetch_all(fragment.chunks[number * k : (number + 1) * k])
+        parity = await self.readers.in_thread(partial(make_parity, chunks, k, fragment.index))
+        return parity, [*map(len, chunks)]
+
+    async def _store(self, build: Build) -> None:
+        """Commit the row of a fragment whose chunks are all on this disk."""
+        plan, plans, fragment = build.plan, self.readers.plans, build.fragment
+        if fragment.index >= fragment.k:
+            fragment = replace(fragment, parity=tuple(build.made), sizes=tuple(build.sizes))
+        record = fragment.as_record()
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            require_chunks(self.records.chunks, effects, EMPTY, record)
+            fragment_rows.put_fragment(txn, effects, build.row, fragment)
+
+        await plans.view.protocol.raise_oldest(CODED_FILES)
+        await self.records.submit_versions((plan.bucket_id, fragment.key), record.versions, [], job)
+        self.built += 1
+        self.records.free(self.records.uses.end_upload(build.made, build.upload))
+        build.made = []
+        self._end(build)
+        for watcher in self.watchers:
+            watcher(build)
+
+    def _end(self, build: Build) -> None:
+        """Forget a build, and free the chunks that it has made in vain."""
+        build.is_over = True
+        if self.builds.get(build.row) is build:
+            del self.builds[build.row]
+        self.records.uses.end_upload(build.made, build.upload)
+        self.records.free(build.made)
+        build.made = []

@@ -1,0 +1,154 @@
+"""Answers the one question that a holder gets: do you have your fragment of this file?
+
+Others free their copies for a yes. So it means that the row is committed, that it is this member's
+fragment under the asker's terms, and that no purge which began before can delete it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.features.codes.building import Build, Builder
+from dynamo.features.codes.messages import Answer, CodedFile, KeepFragments, KeepReply
+from dynamo.features.codes.moving import FragmentMoving
+from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.reading import FileLost
+from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.features.codes.rules.setting import M_MAX
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.storage.records import fragment_rows
+
+SLICE_S = 1.0
+"""Seconds for which one request makes a holder work."""
+
+SHORT_S = 15.0
+"""Seconds for which it counts as a problem that a file was found with too few fragments."""
+
+
+@attrs.define(eq=False)
+class _Question:
+    """The question about one file, and what this member has found."""
+
+    file: CodedFile
+    index: int
+    row: bytes
+    is_stored: bool = False
+    other_rows: list[bytes] = attrs.field(factory=list)
+    """The other fragments that this member has of the same content."""
+
+    answer: Answer = "later"
+    build: Build | None = None
+    why: str = ""
+
+
+@attrs.define(eq=False)
+class Holder:
+    """The handler of `KeepFragments`."""
+
+    plans: Plans
+    builder: Builder
+    moving: FragmentMoving
+    admission: AdmissionControl
+    _short: dict[int, float] = attrs.field(factory=dict)
+    """For each number of spare fragments, when a file with so few was last rebuilt."""
+
+    def fewest_spare(self) -> int | None:
+        """Return the lowest number of spare fragments of the files that this member is rebuilding,
+        or None if it rebuilds none."""
+        oldest = self.builder.readers.clock.seconds() - SHORT_S
+        return min((spare for spare, at in self._short.items() if at > oldest), default=None)
+
+    async def keep(self, op: KeepFragments) -> KeepReply:
+        """Work on the fragments that are missing for a moment, and say which ones are there."""
+        plan, records = self._require_terms(op), self.plans.records
+        questions = [self._question(plan, file) for file in op.files]
+        await records.preloader.call(partial(self._look, op, questions))
+        await self._build(plan, op, [each for each in questions if not each.is_stored])
+        await self._confirm(op, [each for each in questions if each.is_stored])
+        why = next((each.why for each in questions if each.answer == "no"), "")
+        share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
+        return KeepReply(tuple([each.answer for each in questions]), why, share)
+
+    def _require_terms(self, op: KeepFragments) -> CodePlan:
+        plan, view = self.plans.of(op.bucket_id), self.plans.view
+        if plan is None or plan.terms != op.terms or not view.joined:
+            raise NotReady(f"{view.name} knows another ring, or another code of the bucket.")
+        return plan
+
+    def _question(self, plan: CodePlan, file: CodedFile) -> _Question:
+        index = plan.holders(file.key).get(self.plans.view.name)
+        if index is None or (file.chunks and content_id(file.chunks) != file.content):
+            raise BadRequest("bad_fragment", "This member holds no fragment of such a file.")
+        row = fragment_rows.row_of(plan.bucket_id, file.key, file.content, plan.k, index)
+        return _Question(file, index, row)
+
+    def _look(self, op: KeepFragments, questions: list[_Question]) -> None:
+        """Find the rows that are there. Any thread may call this."""
+        records = self.plans.records
+        view = records.engine.view()
+        for each in questions:
+            prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
+            each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
+            fragment = fragment_rows.read_sound_row(view, each.row)
+            each.is_stored = fragment is not None
+            if fragment is not None and op.frees and records.missing_chunks(fragment.own_chunks):
+                each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
+
+    async def _build(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
+        clock = self.builder.readers.clock
+        work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
+        for each in questions:
+            each.build = self._find_build(plan, op, each)
+            if each.build is not None:
+                work.ask(each.row, Deferred.fromCoroutine(self.builder.advance(each.build, until)))
+        await work.wait(SLICE_S)
+        for each in questions:
+            if each.build is None:
+                continue
+            error, spare = each.build.error, each.build.reader.spare
+            if error is not None:
+                each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
+            each.is_stored = each.build.is_over and error is None
+            if not op.frees and spare is not None and 0 <= spare < min(plan.spare, M_MAX):
+                self._short[spare] = clock.seconds()
+
+    def _find_build(self, plan: CodePlan, op: KeepFragments, question: _Question) -> Build | None:
+        """Return the build of a missing fragment. If there can be none, note the answer."""
+        file, build = question.file, self.builder.builds.get(question.row)
+        if build is not None:
+            return build
+        if op.is_sparing and question.other_rows:
+            question.answer, question.why = "no", "A holder is down."
+        elif not file.chunks:
+            question.answer = "list"
+        else:
+            fragment = Fragment(file.key, file.chunks, plan.k, question.index)
+            try:
+                return self.builder.begin(plan, question.row, fragment)
+            except DynamoError as error:
+                question.answer, question.why = "no", str(error)
+        return None
+
+    async def _confirm(self, op: KeepFragments, questions: list[_Question]) -> None:
+        """Say yes for the rows that are still there after all jobs that were submitted before."""
+        records = self.plans.records
+        for each in questions:
+            records.watches.key_touched(op.bucket_id, each.file.key)
+        are_there = await records.submit(
+            lambda txn, _: [fragment_rows.has_row(txn, each.row) for each in questions],
+            frees_space=True,
+        )
+        self._require_terms(op)
+        for each, is_there in zip(questions, are_there, strict=True):
+            if each.answer == "no":
+                self.moving.look_at(op.bucket_id, each.row)
+            elif is_there:
+                each.answer = "yes"
+                for row in each.other_rows:  # Soon they can go, before the disk fills with both.
+                    self.moving.look_at(op.bucket_id, row)

@@ -1,0 +1,226 @@
+"""The messages about fragments: requests, then replies."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from dynamo.features.codes.rules.placement import Terms
+from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
+from dynamo.kernel.wire.control_messages import TOMBSTONES
+from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import CODED_FILES
+
+BUILDS = Lane(4)
+"""For requests that make the peer work for a second."""
+
+SEARCHES = Lane(2)
+CHORES = Lane(1)
+
+Content = tuple[bytes, bytes, bytes]
+"""A bucket id, the key of a record, and the id of a content that it has or had."""
+
+Answer = Literal["yes", "later", "list", "lost", "no"]
+"""The answer of a holder about one file:
+
+- `yes`: its fragment is committed;
+- `later`: it is making the fragment, and goes on when it is asked again;
+- `list`: it needs the list of the chunks;
+- `lost`: all members have answered, and too little is left of the file;
+- `no`: it cannot make the fragment now.
+"""
+
+
+class CodedFile(msgspec.Struct, frozen=True, array_like=True):
+    """A content of a key."""
+
+    key: bytes
+    content: bytes
+    chunks: tuple[bytes, ...] = ()
+    """In a request they are left out, unless the holder has asked for them."""
+
+
+class KeepFragments(PeerRequest, frozen=True, tag=100):
+    """Ask a holder to have its fragment of each of these files, under these terms."""
+
+    lane = BUILDS
+    since = CODED_FILES
+
+    bucket_id: bytes
+    terms: Terms
+    files: tuple[CodedFile, ...]
+    frees: bool = False
+    """True if the sender frees something after a yes from all holders."""
+
+    is_sparing: bool = False
+    """True if a holder is down. Nothing can be freed then, so nobody makes a second fragment."""
+
+    def payload_bytes(self) -> int:
+        return sum(len(file.key) + (DIGEST_BYTES + 2) * len(file.chunks) for file in self.files)
+
+
+class FindChunks(PeerRequest, frozen=True, tag=101):
+    """Ask what the peer has of the chunk `digest` of a key, and of the chunks that follow it."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+    bucket_id: bytes
+    key: bytes
+    digest: bytes
+
+
+class NameFragments(PeerRequest, frozen=True, tag=102):
+    """Tell the first owner of some keys that the sender has fragments of these contents."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    contents: tuple[Content, ...]
+
+
+class FragmentCheck(PeerRequest, frozen=True, tag=103):
+    """Ask if the peer has no version with each content. It takes the place of `TombstoneCheck`."""
+
+    lane = TOMBSTONES
+    since = CODED_FILES
+
+    sender: str
+    ring: str
+    number: int
+    contents: tuple[Content, ...]
+
+
+class FragmentPurge(PeerRequest, frozen=True, tag=104):
+    """Tell the peer to delete its fragments of these contents, in place of `TombstonePurge`."""
+
+    lane = TOMBSTONES
+    since = CODED_FILES
+
+    sender: str
+    number: int
+    contents: tuple[Content, ...]
+
+
+class BucketsFreed(PeerRequest, frozen=True, tag=105):
+    """Ask for each bucket if the peer knows that it is deleted, and has no record of it left."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    bucket_ids: tuple[bytes, ...]
+
+
+class ReadCoding(PeerRequest, frozen=True, tag=106):
+    """Ask how far the peer is with the files of each bucket that has a code."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+
+class ListFragments(PeerRequest, frozen=True, tag=107):
+    """Ask for the large versions and the fragments that the peer has of a key."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+    bucket_id: bytes
+    key: bytes
+
+
+class KeepReply(PeerReply, frozen=True, tag=100):
+    """The reply to `KeepFragments`."""
+
+    answers: tuple[Answer, ...]
+    why: str = ""
+    """The reason for a `no`."""
+
+    share: float = 1.0
+    """The share of time, from 0 to 1, that background work may use on the peer."""
+
+
+class Stripe(msgspec.Struct, frozen=True, array_like=True):
+    """A stripe with one of its parity chunks."""
+
+    k: int
+    chunks: tuple[bytes, ...]
+    """The data chunks. The last stripe of a file may have fewer than k."""
+
+    sizes: tuple[int, ...]
+    index: int
+    parity: bytes
+
+
+class FoundReply(PeerReply, frozen=True, tag=101):
+    """The reply to `FindChunks`."""
+
+    layout: int
+    """The version of the peer's layout."""
+
+    fragments: tuple[tuple[int, int], ...]
+    """k and index of each fragment of the file that the peer has. A full copy is (1, 0)."""
+
+    chunks: tuple[bytes, ...]
+    """The data chunks that it has."""
+
+    stripes: tuple[Stripe, ...]
+    """The stripes of which it has a parity chunk."""
+
+
+class YesReply(PeerReply, frozen=True, tag=102):
+    """The reply to `NameFragments`, which has no answers, and to `BucketsFreed`."""
+
+    yes: tuple[bool, ...] = ()
+
+
+class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
+    """The large versions that one member owns of a bucket, in bytes."""
+
+    bucket_id: bytes
+    coded: int
+    stored: int
+    """The size of all fragments of the coded versions, on whichever member."""
+
+    waiting: int
+    is_counted: bool
+    """False until the member has seen all its records of the bucket."""
+
+    is_busy: bool
+    """True while it checks, makes or moves fragments."""
+
+    why: str
+    """The reason why this work waits, or ""."""
+
+
+class CodingReply(PeerReply, frozen=True, tag=106):
+    """The reply to `ReadCoding`."""
+
+    buckets: tuple[BucketCoding, ...]
+
+
+class FragmentsReply(PeerReply, frozen=True, tag=107):
+    """The reply to `ListFragments`."""
+
+    versions: tuple[tuple[str, bytes, bool], ...]
+    """The id of each large version, that of its content, and True if it is coded here."""
+
+    fragments: tuple[tuple[bytes, int, int], ...]
+    """The id of the content, k and the index of each fragment."""
+
+
+MESSAGES = (
+    KeepFragments,
+    FindChunks,
+    NameFragments,
+    FragmentCheck,
+    FragmentPurge,
+    BucketsFreed,
+    ReadCoding,
+    ListFragments,
+    KeepReply,
+    FoundReply,
+    YesReply,
+    CodingReply,
+    FragmentsReply,
+)

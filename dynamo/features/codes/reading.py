@@ -1,0 +1,250 @@
+"""Gets the chunks of one file from whichever copies and fragments are left of it.
+
+A `FragmentReader` asks members what they have. It reads a chunk by its name if somebody has it, and
+otherwise computes it from k others of its stripe. It needs no plan for that, so it also finds
+fragments of an earlier code or ring. Each chunk is checked against its name.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+import attrs
+from twisted.internet.defer import DeferredLock, DeferredSemaphore
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from dynamo.errors import Corrupt, MissingChunks
+from dynamo.features.codes.finding import WINDOW
+from dynamo.features.codes.messages import FindChunks, FoundReply, Stripe
+from dynamo.features.codes.parity import compute
+from dynamo.features.codes.plans import Plans
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.quorum.poll import Inquiry, Poll
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.worker_threads import Run
+
+DECODES_MAX = 8
+"""Chunks that a node computes at a time. Each needs k others in memory."""
+
+SEARCH_S = 1.0
+"""Seconds for which a first search waits for silent members."""
+
+RECENT_BYTES_MAX = 48 * 1024 * 1024
+RECENT_S = 10.0
+
+
+class FileLost(MissingChunks):
+    """All members have answered, and too little is left to compute a chunk."""
+
+
+@attrs.define(eq=False)
+class RecentChunks:
+    """The chunks that readers had lately. A download needs those of a stripe twice: to send them,
+    and to compute the missing one."""
+
+    clock: IReactorTime
+    _chunks: dict[bytes, bytes] = attrs.field(factory=dict)
+    _size: int = 0
+    _timer: IDelayedCall | None = None
+
+    def get(self, digest: bytes) -> bytes | None:
+        return self._chunks.get(digest)
+
+    def add(self, digest: bytes, data: bytes) -> None:
+        """Keep a chunk until newer ones need its room, or for `RECENT_S` at most."""
+        if digest not in self._chunks:
+            self._chunks[digest] = data
+            self._size += len(data)
+        while self._size > RECENT_BYTES_MAX:
+            self._size -= len(self._chunks.pop(next(iter(self._chunks))))
+        if self._timer is None:
+            self._timer = self.clock.callLater(RECENT_S, self._clear)
+
+    def _clear(self) -> None:
+        self._chunks, self._size, self._timer = {}, 0, None
+
+
+@attrs.define(eq=False)
+class Readers:
+    """All that the readers of one node share. `timeout` is the longest time for a request."""
+
+    plans: Plans
+    clock: IReactorTime
+    in_thread: Run
+    timeout: float
+    computed: int = 0
+    """The number of chunks that were computed because nobody had them."""
+
+    decodes: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(DECODES_MAX))
+    silence: TimeoutQueue = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.silence = TimeoutQueue(self.clock, SILENT_S)
+
+
+@attrs.define(eq=False)
+class FragmentReader:
+    """Reads the chunks of the record `record_id`, best in their order."""
+
+    shared: Readers
+    record_id: RecordId
+    recent: RecentChunks | None = None
+    spare: int | None = None
+    """How many more members the file could have lost at the last search. None before that."""
+
+    _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
+    """The members that have said to have each chunk."""
+
+    _stripes: dict[bytes, dict[Stripe, None]] = attrs.field(factory=dict)
+    """The known stripes of each data chunk, once for each parity."""
+
+    _silent: set[str] = attrs.field(factory=set)
+    """Members that have failed or were late. Only the last try of a chunk asks them again."""
+
+    _turn: DeferredLock = attrs.field(factory=DeferredLock)
+
+    def avoid(self, name: str) -> None:
+        """Do not wait for a member again while there is another way."""
+        self._silent.add(name)
+
+    async def fetch(self, digest: bytes) -> bytes:
+        """Return a chunk, as `fetch_all` does."""
+        return (await self.fetch_all([digest]))[0]
+
+    async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
+        """Return some neighbouring data chunks. Raises `MissingChunks`, or even `FileLost`."""
+        plans, have = self.shared.plans, dict[bytes, bytes]()
+        async with self._turn:
+            await self._gather(digests, have, SILENT_S)
+            while lacking := [digest for digest in digests if digest not in have]:
+                near = plans.near(*self.record_id)
+                self._silent.update(plans.away(near))
+                await self._search(lacking[0], set(near) - self._silent, SEARCH_S)
+                await self._gather(lacking, have, SILENT_S)
+                if lacking[0] not in have:
+                    await self._try_everybody(lacking[0], have)
+        return [have[digest] for digest in digests]
+
+    async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
+        """Get a chunk with all members and all patience, or raise."""
+        plans, timeout = self.shared.plans, self.shared.timeout
+        self._silent.clear()
+        everybody = set(plans.everybody())
+        # One that seems to be down may be up after all. It is asked, but not waited for.
+        layouts = await self._search(digest, everybody, timeout)
+        await self._gather([digest], have, timeout)
+        if digest not in have:
+            # Under another layout, a member may have freed what an earlier answer did not show.
+            is_sure = not self._silent and layouts == {plans.view.layout.version}
+            raise (FileLost if is_sure else MissingChunks)((digest,))
+
+    async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
+        """Ask members what they have from this chunk on. Return the versions of their layouts."""
+        view, poll = self.shared.plans.view, Poll[str, PeerReply](self.shared.clock)
+        for name in sorted(names):
+            poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
+        await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
+        found = {name: a for name, a in poll.answers.items() if isinstance(a, FoundReply)}
+        self._silent |= names - found.keys()
+        if len(self._holders) + len(self._stripes) > 8 * WINDOW:
+            self._holders, self._stripes = {}, {}
+        for name, reply in found.items():
+            for held in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
+                self._holders.setdefault(held, {})[name] = None
+            for stripe in reply.stripes:
+                for chunk in stripe.chunks:
+                    self._stripes.setdefault(chunk, {})[stripe] = None
+        self.spare = _count_spare(found)
+        return {reply.layout for reply in found.values()}
+
+    async def _gather(
+        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+    ) -> None:
+        """Add to `have` those of the chunks that the known holders can send, or make up for."""
+        await all_results(self._read(digest, have, seconds) for digest in dict.fromkeys(digests))
+        lacking = [d for d in dict.fromkeys(digests) if d not in have and d in self._stripes]
+        decode = partial(self.shared.decodes.run, self._decode)
+        await all_results(decode(digest, have, seconds) for digest in lacking)
+
+    async def _read(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
+        """Add a chunk to `have` if one of its known holders sends it intact."""
+        if digest in have:
+            return
+        if self.recent is not None and (data := self.recent.get(digest)) is not None:
+            have[digest] = data
+            return
+        view, holders = self.shared.plans.view, self._holders.get(digest, {})
+        # Copies share the load by the chunk's name.
+        names = sorted(holders.keys() - self._silent, key=lambda n: digest_of(n.encode() + digest))
+        names.sort(key=view.name.__ne__)
+        asked = Inquiry(lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence)
+        await asked.start(seconds)
+        self._silent |= asked.open
+        for name, error in asked.errors.items():
+            if isinstance(error, MissingChunks | Corrupt):
+                holders.pop(name, None)
+            else:
+                self._silent.add(name)
+        for name, data in asked.answers.items():
+            if name == view.name or digest_of(data) == digest:
+                self._keep(digest, data, have)
+                return
+            self._silent.add(name)
+
+    async def _decode(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
+        """Add a chunk to `have` if it can be computed from one of its known stripes."""
+        parities: dict[tuple[int, tuple[bytes, ...]], dict[int, Stripe]] = {}
+        for stripe in self._stripes.get(digest, ()):
+            parities.setdefault((stripe.k, stripe.chunks), {})[stripe.index] = stripe
+        for (k, chunks), stripes in parities.items():
+            at, got = chunks.index(digest), dict(have)
+            others = {i: name for i, name in enumerate(chunks) if name != digest}
+            others |= {index: stripes[index].parity for index in sorted(stripes)}
+            known = await self._read_stripe(others, len(chunks), got, seconds)
+            if len(known) == len(chunks):
+                known |= dict.fromkeys(range(len(chunks), k), b"")
+                size = next(iter(stripes.values())).sizes[at]
+                data = await self.shared.in_thread(partial(_compute_chunk, known, at, size, digest))
+                self.shared.computed += 1
+                self._keep(digest, data, have)
+                return
+
+    async def _read_stripe(
+        self, names: dict[int, bytes], count: int, got: dict[bytes, bytes], seconds: float
+    ) -> dict[int, bytes]:
+        """Return `count` of the chunks with these names by index, or fewer if there are no more."""
+        known: dict[int, bytes] = {}
+        left = [i for i, d in names.items() if d in got or self._is_in_reach(d)]
+        while len(known) < count <= len(known) + len(left):
+            some, left = left[: count - len(known)], left[count - len(known) :]
+            await all_results(self._read(names[index], got, seconds) for index in some)
+            known |= {index: got[names[index]] for index in some if names[index] in got}
+        return known
+
+    def _is_in_reach(self, digest: bytes) -> bool:
+        is_recent = self.recent is not None and self.recent.get(digest) is not None
+        return is_recent or not self._silent.issuperset(self._holders.get(digest, ()))
+
+    def _keep(self, digest: bytes, data: bytes, have: dict[bytes, bytes]) -> None:
+        have[digest] = data
+        if self.recent is not None:
+            self.recent.add(digest, data)
+
+
+def _compute_chunk(known: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
+    data = compute(known, index)[:size]
+    if digest_of(data) != digest:
+        raise MissingChunks((digest,))
+    return data
+
+
+def _count_spare(found: dict[str, FoundReply]) -> int:
+    """Return how many members a file can lose by the best of its codes, or -1 if it is lost."""
+    parts = {(k, i if k > 1 else name) for name, a in found.items() for k, i in a.fragments}
+    return max((count - k for k, count in Counter(k for k, _ in parts).items()), default=-1)

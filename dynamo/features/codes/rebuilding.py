@@ -1,0 +1,67 @@
+"""Makes sure that the holders of each coded version have their fragments.
+
+Each owner asks for all its coded versions, many in a request. So a holder with an empty disk learns
+what it lacks, and rebuilds it from the other fragments.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.codes.asking import Verdict
+from dynamo.features.codes.messages import CodedFile
+from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.features.codes.walking import Item, Walk, Walker, read_page, read_versions, worst
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.record import Record
+
+
+@attrs.define(eq=False, slots=False)
+class Rebuilding(Walker):
+    """The task that has lost fragments made again."""
+
+    name = "rebuilding"
+
+    def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
+        """Ask about a coded version that has come from elsewhere, as after a lost disk."""
+        known = [version.chunks for version in old.versions if version.coded]
+        if any(version.coded and version.chunks not in known for version in new.versions):
+            self.add((plan.bucket_id, key))
+        elif (plan.bucket_id, key) in self.troubles:
+            self.add((plan.bucket_id, key))  # A lost file may have been deleted.
+
+    def lost(self) -> list[Item]:
+        """Return the keys of which too few fragments are left on all members together."""
+        return [item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost"]
+
+    def is_restoring(self) -> bool:
+        return self.is_busy()
+
+    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+        records, bucket_id = self.plans.records, walk.plan.bucket_id
+        found, following = await records.preloader.call(
+            lambda: read_page(records.engine.view(), bucket_id, start)
+        )
+        for key, versions in found:
+            if any(version.coded for version in versions):
+                self.add((bucket_id, key))
+        return following
+
+    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+        plans, records = self.plans, self.plans.records
+        keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
+        read = await records.preloader.call(
+            lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
+        )
+        files = [
+            CodedFile(key, content_id(version.chunks), version.chunks)
+            for key, versions in read.items()
+            for version in versions
+            if version.coded
+        ]
+        verdicts = {key: [Verdict("later")] for key in keys if key not in read}
+        for file, verdict in zip(
+            files, await self.asker.ask(plan, files, frees=False), strict=True
+        ):
+            verdicts.setdefault(file.key, []).append(verdict)
+        return {key: worst(each) for key, each in verdicts.items()}

@@ -1,0 +1,1 @@
+"""The rules of erasure codes, without I/O."""

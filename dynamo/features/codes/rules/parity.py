@@ -1,0 +1,63 @@
+"""Computes any chunk of a stripe from k others, in plain Python.
+
+Chunks 0 to k-1 are data. Chunk k is their XOR, and chunk k+1 the sum of 2^j times chunk j, in
+GF(256) with the polynomial 0x11d (Anvin, "The mathematics of RAID-6", 2004). A short chunk counts
+as padded with zeros. Stored parity depends on all of this, so none of it may change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+
+
+def _times(a: int, b: int) -> int:
+    product = 0
+    while b:
+        product ^= a if b & 1 else 0
+        a, b = (a << 1) ^ (0x11D if a & 0x80 else 0), b >> 1
+    return product
+
+
+@cache
+def _multiples(factor: int) -> bytes:
+    """Return the product of each byte with a factor."""
+    return bytes(_times(factor, byte) for byte in range(256))
+
+
+def _row(k: int, index: int) -> list[int]:
+    """Return the factors with which the data chunks make up the chunk `index`."""
+    if index < k:
+        return [int(j == index) for j in range(k)]
+    factors = [1]
+    while len(factors) < k:
+        factors.append(_times(factors[-1], 1 << (index - k)))
+    return factors
+
+
+@cache
+def _factors(k: int, known: tuple[int, ...], wanted: int) -> list[int]:
+    """Return the factors with which the `known` chunks make up another, by Gaussian elimination."""
+    rows = [list(row) for row in zip(*(_row(k, index) for index in (*known, wanted)), strict=True)]
+    for at in range(k):
+        pivot = next(n for n in range(at, k) if rows[n][at])
+        rows[at], rows[pivot] = rows[pivot], rows[at]
+        inverse = _multiples(rows[at][at]).index(1)
+        rows[at] = [_times(inverse, value) for value in rows[at]]
+        for row in (*rows[:at], *rows[at + 1 :]):
+            row[:] = [a ^ _times(row[at], b) for a, b in zip(row, rows[at], strict=True)]
+    return [row[k] for row in rows]
+
+
+def compute_plainly(known: Mapping[int, bytes], wanted: int) -> bytes:
+    """Return the chunk `wanted` of a stripe, as long as the longest known one.
+
+    `known` has exactly k chunks by their index. Those behind the end of the file are b"".
+    """
+    total = 0
+    for factor, chunk in zip(
+        _factors(len(known), tuple(known), wanted), known.values(), strict=True
+    ):
+        product = chunk if factor == 1 else chunk.translate(_multiples(factor))
+        total ^= int.from_bytes(product, "little")
+    return total.to_bytes(max(map(len, known.values())), "little")

@@ -1,0 +1,90 @@
+"""Builds the parts of erasure codes on a kernel."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twisted.internet.defer import Deferred
+
+from dynamo.features.codes import messages
+from dynamo.features.codes.building import Builder
+from dynamo.features.codes.coding import Coding
+from dynamo.features.codes.downloads import CodedDownloads
+from dynamo.features.codes.finding import Finder
+from dynamo.features.codes.freeing import Freeing
+from dynamo.features.codes.holding import Holder
+from dynamo.features.codes.moving import FragmentMoving
+from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.reading import Readers, RecentChunks
+from dynamo.features.codes.rebuilding import Rebuilding
+from dynamo.features.codes.status import CodeStatus
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records.hooks import RecordChange
+from dynamo.kernel.wire.message import PeerRequest
+
+
+def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
+    """Return the part that the coordinator needs. `Codes` builds the others around it."""
+    plans, timeout = (
+        Plans(replicas.view, replicas.replication.records),
+        replicas.buckets.defaults.timeout,
+    )
+    readers = Readers(plans, env.reactor, env.in_thread, timeout)
+    return CodedDownloads(readers, RecentChunks(env.reactor))
+
+
+class Codes:
+    """The parts of one node, plugged into its kernel. It is their `CommitHook`."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        downloads, background = kernel.coordinator.seams.coded, kernel.background
+        assert isinstance(downloads, CodedDownloads)
+        readers, replica = downloads.readers, kernel.replica
+        self.plans, clock = readers.plans, readers.clock
+        plans, records = self.plans, kernel.storage.records
+        self.builder = Builder(readers, records)
+        self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
+        self.rebuilding = Rebuilding(plans, clock)
+        self.moving = FragmentMoving(plans, clock, self.builder)
+        self.freeing = Freeing(plans, background.purge_rounds, replica.tombstone_responder)
+        self.holder = Holder(plans, self.builder, self.moving, replica.admission)
+        self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
+        self.status = CodeStatus(plans, self.coding, self.rebuilding, self.moving, self.holder)
+
+        replica.local.handlers.update(self._handlers(Finder(plans.view, records)))
+        records.hooks.append(self)
+        background.add(*self.tasks)
+        background.corruption_repair.rebuilders.append(self.moving)
+        background.transfer.kept_data.append(self.moving)
+        kernel.env.metrics.add_gauges(self.status.readings)
+
+    def _handlers(self, finder: Finder) -> dict[type[PeerRequest], Handler]:
+        return {
+            messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
+            messages.FindChunks: finder.find,
+            messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
+            messages.FragmentCheck: self.freeing.check,
+            messages.FragmentPurge: self.freeing.purge,
+            messages.BucketsFreed: self.freeing.are_freed,
+            messages.ReadCoding: self.status.describe_own,
+            messages.ListFragments: finder.describe,
+        }
+
+    def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
+        """Store nothing. Walks find again whatever a restart has made the tasks forget."""
+
+    def after_commit(self, changes: Sequence[RecordChange]) -> None:
+        for bucket_id, key, old, new in changes if self.plans.watched else ():
+            if bucket_id not in self.plans.watched:
+                continue
+            old = old or EMPTY
+            if any(v.chunks for v in old.versions + new.versions) and (
+                plan := self.plans.of(bucket_id)
+            ):
+                for task in (self.coding, self.rebuilding, self.freeing):
+                    task.record_changed(plan, key, old, new)

@@ -1,0 +1,151 @@
+"""The state of codes for operators: the bytes of each bucket, a file's fragments, the problems."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+import attrs
+
+from dynamo.features.codes.coding import Coding
+from dynamo.features.codes.holding import Holder
+from dynamo.features.codes.messages import (
+    BucketCoding,
+    CodingReply,
+    FragmentsReply,
+    ListFragments,
+    ReadCoding,
+)
+from dynamo.features.codes.moving import FragmentMoving
+from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.rebuilding import Rebuilding
+from dynamo.features.codes.rules import problems
+from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.ops.problems.rules.snapshot import Problem
+
+PATIENCE_S = 2.0
+"""Seconds that a member has to answer."""
+
+R = TypeVar("R", bound=PeerReply)
+
+
+@attrs.frozen
+class CodedTotal:
+    """The large files of a bucket on all members, in bytes. Each file counts once."""
+
+    coded: int
+    stored: int
+    """The size of all fragments of the coded files, once they are where the plan has them."""
+
+    waiting: int
+    is_exact: bool
+    is_busy: bool
+    why: str
+
+
+@attrs.define(eq=False)
+class CodeStatus:
+    """Gathers the state of codes, from this member's tasks and from other members."""
+
+    plans: Plans
+    coding: Coding
+    rebuilding: Rebuilding
+    moving: FragmentMoving
+    holder: Holder
+    _spare: dict[object, int] = attrs.field(factory=dict)
+    """Results of `problems.fewest_spare`, which looks at all partitions."""
+
+    def describe_own(self, op: ReadCoding) -> CodingReply:
+        """Answer how far this member is."""
+        return CodingReply(tuple(map(self._describe, self.coding.walks)))
+
+    def _describe(self, bucket_id: bytes) -> BucketCoding:
+        total, tasks = (
+            self.coding.totals.get(bucket_id),
+            (self.rebuilding, self.moving, self.coding),
+        )
+        sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
+        why = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
+        is_counted = total is not None and self.coding.walks[bucket_id].cursor is None
+        is_busy = any(task.is_busy() for task in tasks)
+        return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], is_counted, is_busy, why)
+
+    async def totals(self, plans: Iterable[CodePlan]) -> dict[bytes, CodedTotal]:
+        """Return the total of each bucket by id. The part of silent members is estimated."""
+        ring = self.plans.view.ring
+        owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
+        replies = await self._ask(owned, ReadCoding(), CodingReply)
+        share = sum(owned[name] for name in replies) / max(sum(owned.values()), 1)
+        parts: dict[bytes, list[BucketCoding]] = {}
+        for part in (part for reply in replies.values() for part in reply.buckets):
+            parts.setdefault(part.bucket_id, []).append(part)
+        totals = {}
+        for plan in plans:
+            found = parts.get(plan.bucket_id, [])
+            seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
+            totals[plan.bucket_id] = CodedTotal(
+                coded=round(sum(part.coded for part in found) / seen),
+                stored=round(sum(part.stored for part in found) / seen),
+                waiting=round(sum(part.waiting for part in found) / seen),
+                is_exact=sum(part.is_counted for part in found) == len(owned),
+                is_busy=any(part.is_busy for part in found),
+                why=next((part.why for part in found if part.why), ""),
+            )
+        return totals
+
+    async def find_fragments(self, plan: CodePlan, key: bytes) -> dict[str, FragmentsReply]:
+        """Return what each member that may have something of a key has, if it answers."""
+        near = self.plans.near(plan.bucket_id, key)
+        return await self._ask(near, ListFragments(plan.bucket_id, key), FragmentsReply)
+
+    async def _ask(self, names: Iterable[str], op: PeerRequest, kind: type[R]) -> dict[str, R]:
+        view, poll = self.plans.view, Poll[str, PeerReply](self.coding.clock)
+        for name in filter(view.is_healthy, names):
+            poll.ask(name, view.replica(name).call(op))
+        await poll.wait(PATIENCE_S)
+        return {name: reply for name, reply in poll.answers.items() if isinstance(reply, kind)}
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problems that this member knows of."""
+        view, lost = self.plans.view, self.rebuilding.lost()
+        if (spare := self.holder.fewest_spare()) is not None:
+            yield problems.rebuilding(spoken_member(view.name), spare)
+        for plan in filter(None, map(self.plans.of, self.coding.totals)):
+            name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
+            if keys := [key for bucket_id, key in lost if bucket_id == plan.bucket_id]:
+                files = {key.partition(b"\0")[0].decode(errors="replace") for key in keys}
+                yield problems.files_lost(name, list(files))
+            if total["coded"] > 0 and plan.k > 1:
+                yield from self._find_away(plan)
+            if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
+                yield problems.coding_waits(name, total["waiting"], why)
+
+    def _find_away(self, plan: CodePlan) -> Iterator[Problem]:
+        view = self.plans.view
+        away = self.plans.away(member.name for member in plan.ring.members)
+        if away := [name for name in away if not view.is_doubtful(name)]:
+            case = (plan.ring.version, plan.k, plan.spare, *away)
+            if case not in self._spare:
+                self._spare = {} if len(self._spare) > 100 else self._spare
+                self._spare[case] = problems.fewest_spare(plan, away)
+            if self._spare[case] < plan.spare:
+                yield problems.holders_away(plan.bucket.name, away, self._spare[case])
+
+    def readings(self) -> Iterator[Gauge]:
+        """Yield the metrics of this member, if a bucket has a code."""
+        if not self.plans.watched:
+            return
+        totals = [(t, p) for i, t in self.coding.totals.items() if (p := self.plans.of(i))]
+        sizes = {
+            (state,): sum(total[state] for total, plan in totals if plan.k > 1)
+            for state in ("coded", "waiting")
+        }
+        builder = self.holder.builder
+        yield Gauge("large_file_bytes", sizes, ("state",))
+        yield Gauge("fragments_built", {(): builder.built}, counter=True)
+        yield Gauge("chunks_computed", {(): builder.readers.computed}, counter=True)

@@ -1,0 +1,148 @@
+"""The four questions by which all members agree that something can be deleted for good.
+
+`dynamo.kernel.replica.tombstone_responder` describes them. The first and the last one say what is
+to go: tombstones, or the fragments of replaced files. The two in between make sure that no work
+and no message still carries an older state of these keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import NamedTuple, TypeVar
+
+import attrs
+from twisted.internet.defer import DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import NotReady, PeerBroke
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.replica.tombstone_responder import ring_of
+from dynamo.kernel.wire import control_messages
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.message import PeerRequest
+from dynamo.runtime.outcomes import all_results
+
+POLL_S = 0.1
+POLLS_MAX = 200
+"""Number of times that a member is asked if its earlier work has ended, before the attempt is
+given up."""
+
+ROUNDS = 2**62
+"""Each attempt has a random number below this."""
+
+Candidate = TypeVar("Candidate", tuple[bytes, bytes, int], tuple[bytes, bytes, bytes])
+"""A bucket id, a key, and what is to go of that key."""
+
+
+class Purged(NamedTuple):
+    """The end of a round."""
+
+    agreed: list[int]
+    """The places in the batch of the candidates that the last question has named."""
+
+    answers: list[tuple[bool, ...]]
+    """The answer of each member to the last question. That of this node is the last."""
+
+
+@attrs.define(eq=False)
+class PurgeRounds:
+    """Asks all members the four questions."""
+
+    view: ClusterView
+    clock: IReactorTime
+    rng: Random
+    _turn: DeferredLock = attrs.field(factory=DeferredLock)
+    """A member watches only the keys of the last round of each asker, so rounds take turns."""
+
+    def names(self) -> list[str]:
+        """Return the members to ask: those of the ring, and those that are about to join it."""
+        names = {member.name for member in self.view.ring.members}
+        joining = [m for m in self.view.members() if m.role == "joining"]
+        names.update(m.name for m in joining if m.liveness in ("alive", "suspect"))
+        return sorted(names)
+
+    def why_waiting(self, names: Sequence[str]) -> str:
+        """Return why a round among these members cannot succeed now, as a clause, or ""."""
+        if self.view.layout.stage != "steady":
+            return "the ring is changing"
+        away = [name for name in names if not self.view.is_healthy(name)]
+        if not away:
+            return ""
+        partly = hosts_of(name for name in names if name not in away)
+        who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(away))
+        return f"{who} must be up, because all members have to agree"
+
+    async def run(
+        self,
+        names: Sequence[str],
+        batch: Sequence[Candidate],
+        check: Callable[[str, str, int, tuple[Candidate, ...]], PeerRequest],
+        purge: Callable[[str, int, tuple[Candidate, ...]], PeerRequest],
+    ) -> Purged | None:
+        """Ask the members `names`. `check` and `purge` are the first and the last question.
+
+        Return None if no candidate has passed the first one. Raises the errors of the members.
+        """
+        async with self._turn:
+            me, ring, number = self.view.name, ring_of(self.view), self.rng.randrange(ROUNDS)
+            checked = await self._ask_all(names, check(me, ring, number, tuple(batch)))
+            agreed = _agreed(range(len(batch)), checked)
+            if not agreed:
+                return None
+            fences = await all_results(self._drain_member(name, ring) for name in names)
+            keys = tuple([batch[at][:2] for at in agreed])
+            fence = control_messages.TombstoneFence(me, ring, number, keys, tuple(fences))
+            agreed = _agreed(agreed, await self._ask_all(names, fence))
+            if not agreed:
+                return Purged([], [])
+            # This node is the last. If another one fails, it still knows what is left to do.
+            last = purge(me, number, tuple([batch[at] for at in agreed]))
+            answers = await self._ask_all([name for name in names if name != me], last)
+            return Purged(agreed, answers + await self._ask_all([me], last))
+
+    async def _drain_member(self, name: str, ring: str) -> MessageOrigin:
+        """Wait until a member has ended all work that began before the check. Return its fence.
+
+        It takes two rounds. When the first ends, the member names the fence. The second waits for
+        the requests that it had sent before, so that the fence refuses none that is still wanted.
+        """
+        reply = await self._ask_to_drain(name, ring, 0)
+        for _ in range(2):
+            fence = reply.fence
+            moment, polls = reply.mark, 0
+            reply = await self._ask_to_drain(name, ring, moment)
+            while not reply.ended:
+                polls += 1
+                if polls > POLLS_MAX:
+                    raise NotReady(f"{name} has requests in progress that do not end.")
+                await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
+                reply = await self._ask_to_drain(name, ring, moment)
+        return fence
+
+    async def _ask_to_drain(
+        self, name: str, ring: str, moment: int
+    ) -> control_messages.TombstoneDrainReply:
+        reply = await self.view.replica(name).call(control_messages.TombstoneDrain(ring, moment))
+        if not isinstance(reply, control_messages.TombstoneDrainReply):
+            raise PeerBroke(name, "did not say whether its earlier requests have ended")
+        return reply
+
+    async def _ask_all(self, names: Sequence[str], op: PeerRequest) -> list[tuple[bool, ...]]:
+        """Return the answers of all members. Raises the first error when all calls have ended."""
+        replies = await all_results([self.view.replica(name).call(op) for name in names])
+        answers = []
+        for name, reply in zip(names, replies, strict=True):
+            if not isinstance(reply, control_messages.TombstoneCheckReply):
+                raise PeerBroke(name, "did not answer about tombstones")
+            answers.append(reply.yes)
+        return answers
+
+
+def _agreed(places: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:
+    """Return those of the places that every member agreed to."""
+    if any(len(yes) != len(places) for yes in answers):
+        return []
+    return [at for i, at in enumerate(places) if all(yes[i] for yes in answers)]

@@ -1,0 +1,102 @@
+"""The fragments that this node keeps, in table `fragments`.
+
+A fragment counts its chunks as a record does. That is why these rows are a format of the kernel: a
+node without `dynamo.features.codes` must not free them either. They are in no Merkle tree, quorum,
+listing or feed.
+
+A row key has the bucket id, a hash of the record's key, the id of the content, k and the index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import blake2b
+from itertools import takewhile
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES, Fragment
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.records import actor_epochs
+from dynamo.kernel.storage.records.chunk_references import update_references
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.row_codec import FRAGMENT
+from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
+
+FRAGMENTS = "fragments"
+
+
+def prefix_of(bucket_id: bytes, key: bytes, content: bytes = b"") -> bytes:
+    """Return the beginning of the row keys of a record's fragments, or of those of one content."""
+    return bucket_id + blake2b(key, digest_size=16).digest() + content
+
+
+def row_of(bucket_id: bytes, key: bytes, content: bytes, k: int, index: int) -> bytes:
+    """Return the row key of a fragment."""
+    return prefix_of(bucket_id, key, content) + bytes((k, index))
+
+
+def split_row(row: bytes) -> tuple[bytes, int, int]:
+    """Return the id of the content, k and the index in a row key."""
+    return row[-2 - CONTENT_ID_BYTES : -2], row[-2], row[-1]
+
+
+def rows_under(view: View, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+    """Yield the row keys with a prefix in order, from `start` on."""
+    return takewhile(lambda row: row.startswith(prefix), view.keys(FRAGMENTS, start or prefix))
+
+
+def has_row(view: View, row: bytes) -> bool:
+    """Return True if a row exists, even a corrupt one."""
+    return next(view.keys(FRAGMENTS, row), None) == row
+
+
+def bucket_ids(view: View) -> list[bytes]:
+    """Return the ids of the buckets of which this node has fragments."""
+    found: list[bytes] = []
+    start: bytes | None = b""
+    while start is not None and (row := next(view.keys(FRAGMENTS, start), b"")):
+        found.append(row[:BASE_BYTES])
+        start = after_prefix(found[-1])
+    return found
+
+
+def read_row(view: View, row: bytes) -> Fragment | None:
+    """Return the fragment in a row, or None. Raises `Corrupt`."""
+    data = view.get(FRAGMENTS, row)
+    return None if data is None else FRAGMENT.decode(row, data)
+
+
+def read_sound_row(view: View, row: bytes) -> Fragment | None:
+    """Return the fragment in a row, or None if the row is missing or corrupt."""
+    try:
+        return read_row(view, row)
+    except Corrupt:
+        return None
+
+
+def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Fragment) -> None:
+    """Store a fragment whose chunks are on this disk, inside a job. A sound row stays as it is."""
+    if read_sound_row(txn, row) is None:
+        delete_fragment(txn, effects, row)
+        raise_format(txn, CODED_FILES)
+        txn.put(FRAGMENTS, row, FRAGMENT.encode(row, new))
+        update_references(txn, effects, EMPTY, new.as_record())
+
+
+def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:
+    """Delete a row, inside a job. Return the number of its chunks.
+
+    The chunks of a corrupt row stay until references are counted again.
+    """
+    try:
+        old = read_row(txn, row)
+    except Corrupt:
+        old = None
+        actor_epochs.note_lost_record(txn)
+    txn.delete(FRAGMENTS, row)
+    if old is None:
+        return 0
+    update_references(txn, effects, old.as_record(), EMPTY)
+    return len(old.own_chunks)
