@@ -21,6 +21,13 @@ SHRINK_RUNS = 300
 SHRINK_SECONDS = 600.0
 INTERRUPTED = 130
 
+RUNS = {
+    "": (running.plan, running.run_seed),
+    "--retries": (running.plan_with_retries, running.run_seed_with_retries),
+    "--codes": (running.plan_with_codes, running.run_seed_with_codes),
+}
+"""For each option that chooses a kind of run, the functions that draw and run a seed."""
+
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
@@ -41,13 +48,13 @@ def main(arguments: Sequence[str]) -> int:
     if given.seeds is not None and (given.seed is not None or given.plan is not None):
         parser.error("--seeds runs many, so it cannot be used with --seed, --shrink or --plan")
     if given.seeds is not None:
-        return _sweep(range(given.start, given.start + given.seeds), given.jobs, given.retries)
+        return _sweep(range(given.start, given.start + given.seeds), given.jobs, given.flag)
     silence()
-    draw = running.plan_with_retries if given.retries else running.plan
+    draw = RUNS[given.flag][0]
     plan = _plan(parser, given.plan) if given.plan is not None else draw(given.seed)
     if given.shrink:
         return _shrink(plan, given.out or f"seed-{plan.seed}.json", given.runs)
-    return _story(plan, traced=given.trace, retries=given.retries)
+    return _story(plan, traced=given.trace, flag=given.flag)
 
 
 def _arguments() -> _Parser:
@@ -58,7 +65,19 @@ def _arguments() -> _Parser:
         "--jobs", type=_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run one seed")
-    parser.add_argument("--retries", action="store_true", help="draw runs that are full of retries")
+    kinds = parser.add_mutually_exclusive_group()
+    for flag, runs in (
+        ("--retries", "that are full of retries"),
+        ("--codes", "with erasure codes"),
+    ):
+        kinds.add_argument(
+            flag,
+            dest="flag",
+            action="store_const",
+            const=flag,
+            default="",
+            help=f"draw runs {runs}",
+        )
     parser.add_argument("--trace", action="store_true", help="print its events in simulated time")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
     parser.add_argument(
@@ -87,9 +106,9 @@ def _plan(parser: _Parser, path: str) -> Plan:
         parser.error(f"{path} is not a plan: {error}")
 
 
-def _sweep(seeds: Sequence[int], jobs: int, retries: bool) -> int:
-    report, began = Report(retries=retries), time.perf_counter()
-    work = running.run_seed_with_retries if retries else running.run_seed
+def _sweep(seeds: Sequence[int], jobs: int, flag: str) -> int:
+    report, began = Report(flag), time.perf_counter()
+    work = RUNS[flag][1]
     bar = SeedProgress(len(seeds))
     interrupted = False
     try:
@@ -108,15 +127,15 @@ def _sweep(seeds: Sequence[int], jobs: int, retries: bool) -> int:
     return 1 if report.failed or report.untested else 0
 
 
-def _story(plan: Plan, *, traced: bool, retries: bool) -> int:
+def _story(plan: Plan, *, traced: bool, flag: str) -> int:
     outcome = running.run(plan, traced=traced, write=print if traced else None)
     if traced:
         if outcome.tally.violations:
-            for line in failure(outcome.seed, tuple(outcome.tally.violations), retries=retries):
+            for line in failure(outcome.seed, tuple(outcome.tally.violations), flag):
                 print(line)
         print(f"trace sha256:{outcome.digest}")
     else:
-        for line in summary(outcome, retries=retries):
+        for line in summary(outcome, flag):
             print(line)
     return 1 if outcome.tally.violations else 0
 

@@ -27,10 +27,10 @@ REPLAY = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
 class Report:
-    """The sum of the outcomes of many seeds. `retries` is True for runs that are full of them."""
+    """The sum of the outcomes of many seeds. `flag` is the option that chose their plans."""
 
-    def __init__(self, *, retries: bool = False) -> None:
-        self._retries = retries
+    def __init__(self, flag: str = "") -> None:
+        self._flag = flag
         self.seeds = 0
         self.tally = Tally()
         self.injected: Counter[str] = Counter()
@@ -70,7 +70,7 @@ class Report:
     @property
     def untested(self) -> bool:
         """True if something was never tested, although there were enough seeds."""
-        return self.seeds >= ENOUGH_SEEDS and not self._retries and bool(self.never())
+        return self.seeds >= ENOUGH_SEEDS and not self._flag and bool(self.never())
 
     def never(self) -> list[str]:
         """Return the invariants and kinds of fault that were never tested."""
@@ -92,18 +92,16 @@ class Report:
             f"{real_seconds:.1f} s real, {self._cpu:.1f} s CPU"
         )
         for seed, violations in sorted(self.failing.items()):
-            yield from failure(seed, violations, retries=self._retries)
+            yield from failure(seed, violations, self._flag)
         for seed, text in sorted(self.crashes.items()):
             yield f"seed {seed} could not be run: {text.strip()}"
-            yield _replay(seed, self._retries)
+            yield _replay(seed, self._flag)
         if self.untested:
             for what in self.never():
                 yield f"never tested: {what}"
 
 
-def failure(
-    seed: int, violations: tuple[Violation, ...], *, retries: bool = False
-) -> Iterable[str]:
+def failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
     """Yield the violations of one seed, and the command that repeats it."""
     yield f"seed {seed} violates {', '.join(dict.fromkeys(v.invariant for v in violations))}"
     for violation in violations[:SHOWN_MAX]:
@@ -112,14 +110,14 @@ def failure(
         yield f"  {violation.invariant}{promise} at {violation.at:.3f} s: {violation.text}"
     if len(violations) > SHOWN_MAX:
         yield f"  and {len(violations) - SHOWN_MAX} more"
-    yield _replay(seed, retries)
+    yield _replay(seed, flag)
 
 
-def _replay(seed: int, retries: bool) -> str:
-    return "  " + REPLAY.format(seed=seed, options=" --retries" if retries else "")
+def _replay(seed: int, flag: str) -> str:
+    return "  " + REPLAY.format(seed=seed, options=flag and f" {flag}")
 
 
-def summary(outcome: Outcome, *, retries: bool = False) -> Iterable[str]:
+def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
     """Yield the report on a single run."""
     yield (
         f"seed {outcome.seed}: {outcome.size} nodes, {outcome.seconds:.1f} virtual seconds, "
@@ -131,7 +129,7 @@ def summary(outcome: Outcome, *, retries: bool = False) -> Iterable[str]:
         yield f"fault {kind} injected={count}"
     yield from _counts(outcome.tally)
     if outcome.tally.violations:
-        yield from failure(outcome.seed, tuple(outcome.tally.violations), retries=retries)
+        yield from failure(outcome.seed, tuple(outcome.tally.violations), flag)
 
 
 def _counts(tally: Tally) -> Iterable[str]:

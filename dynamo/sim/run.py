@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from dynamo.ops.problems.examiner import why_not_ready
-from dynamo.sim.clients import feed_readers, retries, workload
+from dynamo.sim.clients import codes, feed_readers, retries, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
@@ -51,6 +51,9 @@ DISKS_SHARES = {False: 0.3, True: 0.7}
 """The share of the runs with processes in which these are disks, by whether the ring changes."""
 SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
 """Runs with several processes on a host have fewer hosts and are shorter, so they cost the same."""
+CODES_SHARE = 0.12
+SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
+"""For `plan_with_codes`, in the half of the seeds whose hosts have one disk each."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7
 """In runs with changes of the ring: most members at the start, and most machines in all."""
 
@@ -110,7 +113,23 @@ class _RunStage:
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Return the plan of a seed. If `size` or `seconds` is 0, the seed decides it too."""
-    return _with_readers(_plan_for_processes(seed, size, seconds))
+    if has_processes(seed):
+        drawn = _plan_for_processes(seed, size, seconds, with_disks=has_disks(seed))
+    else:
+        drawn = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
+    drawn = _with_readers(drawn)
+    return codes.add(Random(f"{seed}:codes"), drawn) if has_codes(seed) else drawn
+
+
+def plan_with_codes(seed: int) -> Plan:
+    """Return another plan of a seed, with erasure codes. In half of them, hosts have disks."""
+    rng = Random(f"{seed}:codes")
+    seconds = round(rng.uniform(*SECONDS_WITH_CODES), 3)
+    if rng.random() < 0.5:
+        drawn = _plan_for_processes(seed, 0, seconds, with_disks=True)
+    else:
+        drawn = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
+    return codes.add(rng, _with_readers(drawn))
 
 
 def plan_with_retries(seed: int) -> Plan:
@@ -125,16 +144,14 @@ def _with_readers(drawn: Plan) -> Plan:
     return attrs.evolve(drawn, readers=feed_readers.draw(rng, drawn.operations, drawn.seconds))
 
 
-def _plan_for_processes(seed: int, size: int, seconds: float) -> Plan:
-    if not has_processes(seed):
-        return _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
+def _plan_for_processes(seed: int, size: int, seconds: float, *, with_disks: bool) -> Plan:
     rng = Random(f"{seed}:processes")
     size = size or rng.choice(SIZES_WITH_PROCESSES)
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
     drawn = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
     names = [f"n{number}" for number in range(1, drawn.size + 1)]
     drawn = hosts.spread(rng, drawn, names, links=hints_alone(seed))
-    if not has_disks(seed):
+    if not with_disks:
         return drawn
     return host_disks.draw(Random(f"{seed}:disks"), drawn, names, links=hints_alone(seed))
 
@@ -270,6 +287,12 @@ def has_disks(seed: int) -> bool:
     return has_processes(seed) and Random(f"{seed}:sizes").random() < DISKS_SHARES[changes(seed)]
 
 
+def has_codes(seed: int) -> bool:
+    """Return whether buckets have erasure codes in the usual run of this seed."""
+    # With this number, no seed that a test or a mutant names is among them.
+    return Random(f"{seed}:codes:585").random() < CODES_SHARE
+
+
 def has_races(seed: int) -> bool:
     """Return whether clients race for files with conditional writes in this run."""
     return Random(f"{seed}:conditions").random() < RACES_SHARE
@@ -330,6 +353,7 @@ def run(
             processes=plan.processes,
             room=plan.room,
             disks=plan.disks,
+            chunk_bytes=plan.chunk_bytes,
         )
         tally = Tally()
         with watching_logs(world, tally):
@@ -347,6 +371,10 @@ def run_seed(seed: int) -> Outcome:
 
 def run_seed_with_retries(seed: int) -> Outcome:
     return run(plan_with_retries(seed))
+
+
+def run_seed_with_codes(seed: int) -> Outcome:
+    return run(plan_with_codes(seed))
 
 
 class _Run:

@@ -300,6 +300,10 @@ async def _bucket(client: SimulatedClient, operation: Operation) -> None:
     client.history.change(change)
 
 
+async def _set_code(client: SimulatedClient, operation: Operation) -> None:
+    await client.request(operation, requests.put_code(operation.bucket, operation.options))
+
+
 def outcome_of(answer: Response) -> Outcome:
     """Return what a client knows about a write after this answer."""
     if 200 <= answer.status < 300:
@@ -363,4 +367,5 @@ OPERATIONS: dict[str, Any] = {
     "bucket_create": _bucket,
     "bucket_put": _bucket,
     "bucket_delete": _bucket,
+    "set_code": _set_code,
 }

@@ -95,5 +95,12 @@ def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
     return request_bytes(b"PUT", path, [], msgspec.json.encode(told))
 
 
+def put_code(bucket: str, options: Mapping[str, str]) -> bytes:
+    """Return a request that sets the `code` of a bucket, and its `after_s` if there is one."""
+    told = {name: text if name == "code" else int(text) for name, text in options.items()}
+    path = f"/v1/buckets/{encode_segment(bucket)}/code".encode()
+    return request_bytes(b"PUT", path, [], msgspec.json.encode(told | {"force": True}))
+
+
 def _target(path: str, options: Mapping[str, str]) -> bytes:
     return (f"{path}?{urlencode(options, quote_via=quote)}" if options else path).encode()

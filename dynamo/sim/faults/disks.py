@@ -16,6 +16,9 @@ from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.lmdb_file import Gap
 from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
 from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
 from dynamo.sim.faults.processes import Processes
@@ -122,8 +125,11 @@ class Disks:
         if kind == "chunk_flip":
             held = {drive: _held_chunks(drive.view()) for drive in others}
 
+            coded = _coded_chunks(host.drive.view(), [drive.view() for drive in others])
+
             def is_spare(digest: bytes) -> bool:
-                return _whole_elsewhere(digest, [d for d in others if digest not in held[d]])
+                keepers = [drive for drive in others if digest not in held[drive]]
+                return digest in coded or _whole_elsewhere(digest, keepers)
 
             where = host.drive.flip_chunk(self._rng, is_spare)
         else:
@@ -202,6 +208,17 @@ def _held_chunks(view: StoreView) -> set[bytes]:
     """Return the chunks that a node keeps for other owners. It deletes them after the handoff."""
     held = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
     return {digest for kept in held for digest in kept.record.chunk_digests()}
+
+
+def _coded_chunks(view: StoreView, others: list[StoreView]) -> set[bytes]:
+    """Return the chunks of a node's fragments that can be computed again."""
+    found: set[bytes] = set()
+    for row, data in view.scan(FRAGMENTS, b""):
+        fragment = FRAGMENT.decode(row, data)
+        kept = (record_rows.look(v, "records", row[:BASE_BYTES], fragment.key) for v in others)
+        if any(v.coded and v.chunks == fragment.chunks for k in kept for v in k.record.versions):
+            found.update(fragment.own_chunks)
+    return found
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:

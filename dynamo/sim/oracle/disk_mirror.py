@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.sim.world.history import FileId
 
@@ -38,9 +39,13 @@ class Mirror:
     """The corrupt rows of owned keys that are not repaired yet, with the records that were in
     them."""
 
+    fragments: dict[bytes, Fragment] = attrs.field(factory=dict)
+    """The fragments of coded files, by row."""
+
     def named(self) -> set[bytes]:
-        """Return the digests of all chunks that records name."""
-        kept = (*self.records.values(), *self.held.values())
+        """Return the digests of all chunks that records and fragments name."""
+        parts = [fragment.as_record() for fragment in self.fragments.values()]
+        kept = (*self.records.values(), *self.held.values(), *parts)
         return {digest for record in kept for digest in record.chunk_digests()}
 
     def note_hint(self, row: bytes, there: bool, away: bool) -> None:

@@ -21,6 +21,7 @@ from dynamo.kernel.storage.row_codec import LAYOUT, META, STATE
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.sim.oracle.chunks import chunks_at_risk
 from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, knows
+from dynamo.sim.oracle.fragments import FragmentChecks
 from dynamo.sim.oracle.hints import HintChecks
 from dynamo.sim.oracle.visibility import Dot, Losses, Visibility
 from dynamo.sim.world.disk import SimulatedDrive
@@ -64,6 +65,7 @@ class DiskRegistry:
         self.losses = Losses(history, self.mirrors)
         self.arrivals = Visibility()
         self.noted = HintChecks(self)
+        self.coded = FragmentChecks(self)
         self.owners: Callable[[bytes], tuple[str, ...]] = lambda row: ()
         """Returns the owners of a row."""
         self.adopted: Callable[[str, Layout], None] = lambda name, layout: None
@@ -216,6 +218,7 @@ class DiskRegistry:
                     # The row was corrupt. From now on it holds only what was merged since.
                     self.losses.note_lost(row, old, record)
         self.noted.committed(name, changes)
+        self.coded.committed(name, mirror, changes)
 
     def _bucket(self, mirror: Mirror, row: bytes, data: bytes | None) -> None:
         if data is None:
@@ -225,6 +228,7 @@ class DiskRegistry:
         known = self.buckets.setdefault(name, {})
         before = known.get(state.generation)
         known[state.generation] = state if before is None else before.merge(state)
+        self.coded.note_bucket(state)
         self._located.clear()  # The keys of a new generation have other rows.
 
     def _register(self, name: str, row: bytes, old: Record, new: Record, own: bool) -> None:
@@ -411,7 +415,9 @@ class DiskRegistry:
         before.records, before.held = now.records, now.held
         before.hints, before.buckets, before.rotten = now.hints, now.buckets, now.rotten
         self._before_loss[name] = old
-        before.pinned |= old.named() - now.named()
+        old.fragments = before.fragments
+        self.coded.reread(name, old, before, view)
+        before.pinned |= old.named() - before.named()
         for row in dict.fromkeys((*now.records, *now.held)):
             self.losses.note_put_back(name, row, old.known(row), before.known(row))
         for row in dict.fromkeys((*old.records, *old.held)):

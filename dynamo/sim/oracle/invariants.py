@@ -147,6 +147,12 @@ INVARIANTS: dict[str, Description] = {
         "With a strict quorum, an acknowledged write that is sent again changes nothing, as long "
         "as its file remembers it.",
     ),
+    "I25": Description(
+        "Kept",
+        "A code loses nothing. From the moment that a node frees its copy of a version, and until "
+        "no disk has the version, its fragments survive the loss of any M hosts. At rest, all "
+        "large versions are coded, each holder has its fragment, and no other fragment is left.",
+    ),
 }
 """The invariants that every run must keep, by the name that reports use.
 

@@ -17,6 +17,7 @@ from dynamo.kernel.wire.context_token import ContextTokens
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.buckets import BucketChecks
+from dynamo.sim.oracle.codes import CodeChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.oracle.exact import ExactChecks
 from dynamo.sim.oracle.feeds import FeedChecks
@@ -75,6 +76,7 @@ class Oracle:
         self._rest = QuiescentChecks(
             world, self.live, clients, rings=self.rings, hints_alone=hints_alone
         )
+        self._codes = CodeChecks(self._rest)
         self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
         self.registry.owners, self.registry.away = self.rings.owners, self._nodes.is_away
         self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
@@ -153,7 +155,17 @@ class Oracle:
             return False
         if self.rings.why_not_steady() or set(self.world.running()) != set(self.world.present()):
             return False
-        return not self._unequal_now() and not self._keeps_for_dead_uploads()
+        if self._unequal_now() or self._keeps_for_dead_uploads():
+            return False
+        return self._codes.has_recovered()
+
+    def _finish_coding(self) -> None:
+        """Wait until codes have nothing left to do, and check them. Virtual time passes."""
+        if self.registry.coded.spare and not self.rings.why_not_steady():
+            self.world.run_until(lambda: not any(self._codes.faults()), STEP_S, SETTLE_S)
+            self._codes.check()
+            self.world.run_for(STEP_S)  # Freed chunks are deleted.
+            self.world.run_until(self.settled, STEP_S, SETTLE_S)
 
     def _keeps_for_dead_uploads(self) -> bool:
         """Return True if a node has yet to notice that an upload has ended with its process."""
@@ -207,6 +219,7 @@ class Oracle:
                 repair.mended(self._unequal_now())
             repair.resume()
         self.world.run_until(self.settled, STEP_S, SETTLE_S)
+        self._finish_coding()
         rest.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
         if not self._nodes.is_whole():
             self.live.broken("I6", "Some nodes are down, or other nodes believe that they are.")
@@ -220,6 +233,7 @@ class Oracle:
             rot()
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
             rest.mended()
+            self._finish_coding()
         ExactChecks(rest).check()
         VersionChecks(rest).check()
         if self._clients.readers:

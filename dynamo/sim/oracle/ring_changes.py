@@ -333,6 +333,7 @@ class RingChecks:
         mirror = registry.mirrors.pop(gone)
         registry.noted.left(gone)
         registry.arrivals.forget(gone)
+        registry.coded.departed(gone, mirror, is_excused=excused)
         rows = dict.fromkeys((*mirror.records, *mirror.held))
         if excused:
             for row in rows:

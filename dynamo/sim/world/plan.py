@@ -148,6 +148,9 @@ class Plan:
     disks: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
     """For each host that begins with disks, the size of each process. The first may have 0."""
 
+    chunk_bytes: int = 0
+    """The size of chunks, and of the smallest body that gets one. 0 stands for the usual sizes."""
+
 
 class Script:
     """A part of a plan while it is drawn. Its operations are numbered from `first`."""

@@ -80,8 +80,8 @@ class World:
     configuration of each node, by section. For `listen` they only have the port of each API.
     `write` receives the lines of the trace. They are
     recorded from the start if `traced` is true. `processes` has the number of processes that hosts
-    begin with, if that is not 1. A host has machines for at least `room` processes. `disks` is
-    as in `Plan`.
+    begin with, if that is not 1. A host has machines for at least `room` processes. `disks` and
+    `chunk_bytes` are as in `Plan`.
     """
 
     def __init__(
@@ -96,8 +96,9 @@ class World:
         processes: Mapping[str, int] | None = None,
         room: int = 1,
         disks: Mapping[str, Sequence[int]] | None = None,
+        chunk_bytes: int = 0,
     ) -> None:
-        self.seed = seed
+        self.seed, self._chunk_bytes = seed, chunk_bytes
         self.schedule = Schedule()
         self.trace = Trace(self.schedule.seconds, write, on=traced)
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
@@ -225,6 +226,9 @@ class World:
             disks=self.disks[host_of(name)],
         )
         node = OpenNode(start, env)
+        if self._chunk_bytes:
+            bodies = node.coordinator.bodies
+            bodies.inline_max, bodies.chunk_bytes = self._chunk_bytes - 1, self._chunk_bytes
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
         self.trace.add(name, f"starts ({host.starts})")

@@ -1,0 +1,60 @@
+"""Adds erasure codes to a plan: they are set early, and then changed and switched off.
+
+Such a run has tiny chunks, so that a file of a kilobyte has several stripes and costs little.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+import attrs
+
+from dynamo.sim.clients.workload import BUCKETS, CHURN, REBORN
+from dynamo.sim.world.plan import Operation, Plan, Script, in_order
+
+CHUNK_BYTES = 401
+"""Just above the usual small bodies, which stay in their records."""
+
+LARGE, LARGE_SHARE = (CHUNK_BYTES, 6 * CHUNK_BYTES), 0.25
+AGES_S = (0, 0, 1, 4)
+CODED_SHARE = 0.8
+CHANGES = (0, 0, 1, 2, 4)
+OFF_SHARE = 0.3
+AGAIN = 6
+"""Times that a code is set in a bucket which is deleted and made again."""
+
+
+def add(rng: Random, plan: Plan) -> Plan:
+    """Return the plan with more files of several chunks, and with operations that set codes."""
+    names = [f"n{number}" for number in range(1, (plan.founders or plan.size) + 1)]
+    first = max(operation.number for operation in plan.operations) + 1
+    script = Script(rng, names, plan.clients, first)
+    for bucket in sorted({operation.bucket for operation in plan.operations}):
+        is_single = bucket in BUCKETS and BUCKETS[bucket].n == 1
+        if bucket and not is_single and rng.random() < CODED_SHARE:
+            _draw_codes(script, bucket, plan)
+    resized = [_resized(rng, operation) for operation in plan.operations]
+    operations = in_order((*resized, *script.operations))
+    return attrs.evolve(plan, operations=operations, chunk_bytes=CHUNK_BYTES)
+
+
+def _resized(rng: Random, operation: Operation) -> Operation:
+    if operation.size > CHUNK_BYTES or (operation.size and rng.random() < LARGE_SHARE):
+        return attrs.evolve(operation, size=rng.randint(*LARGE))
+    return operation
+
+
+def _draw_codes(script: Script, bucket: str, plan: Plan) -> None:
+    rng = script.rng
+    changes = AGAIN if bucket in (*CHURN, REBORN) else rng.choice(CHANGES)
+    m = rng.choice((1, 2)) if plan.size > 3 else 1
+    for turn, at in enumerate((0.0, *(rng.uniform(0, plan.seconds - 1) for _ in range(changes)))):
+        options = {"code": f"{rng.randint(2, 4)}+{m}", "after_s": str(rng.choice(AGES_S))}
+        script.add(
+            round(at + rng.random(), 3),
+            "set_code",
+            client=script.any_client(),
+            entry=rng.choice(script.names),
+            bucket=bucket,
+            options={"code": "off"} if turn and rng.random() < OFF_SHARE else options,
+        )

@@ -1,0 +1,154 @@
+"""Checks at each commit that the fragments of a coded version are enough (I25).
+
+A version counts as coded as soon as one disk has its mark. Fragments that went with a disk still
+count until the cluster has recovered, because nodes cannot know of the loss at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import combinations
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from dynamo.features.codes.rules.setting import setting_of
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.model.record import EMPTY, Version
+from dynamo.kernel.storage.records import fragment_rows, row_keys
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.row_codec import FRAGMENT
+from dynamo.sim.oracle.chunks import chunks_at_risk
+from dynamo.sim.oracle.disk_mirror import Mirror
+from dynamo.sim.world.history import FileId
+from dynamo.sim.world.memory_tables import Changes
+
+if TYPE_CHECKING:
+    from dynamo.sim.oracle.disk_registry import DiskRegistry
+
+RowContent = tuple[bytes, bytes]
+"""The row of a record, and the id of a content."""
+
+Place = tuple[str, int, int]
+"""A node, and the k and the index of a fragment that it has."""
+
+
+@attrs.define(eq=False)
+class FragmentChecks:
+    """The fragments on all drives."""
+
+    registry: DiskRegistry
+    places: dict[RowContent, set[Place]] = attrs.field(factory=dict)
+    gone: dict[RowContent, set[Place]] = attrs.field(factory=dict)
+    """The fragments that drives have lost since the cluster was last at rest."""
+
+    revived: set[RowContent] = attrs.field(factory=set)
+    """Coded contents that an old drive has brought back. Their fragments may have been freed."""
+
+    spare: dict[bytes, int] = attrs.field(factory=dict)
+    """The lowest m of each bucket that has ever had a code, by the bucket's id."""
+
+    def note_bucket(self, bucket: Bucket) -> None:
+        if m := setting_of(bucket.properties).m:
+            self.spare[bucket.bucket_id] = min(m, self.spare.get(bucket.bucket_id, m))
+
+    def committed(self, name: str, mirror: Mirror, changes: Changes) -> None:
+        """Follow a commit whose records are in the mirror already, and check it."""
+        if not self.spare:
+            return
+        for row, (_, new) in changes.get(fragment_rows.FRAGMENTS, {}).items():
+            if (old := mirror.fragments.pop(row, None)) is not None:
+                self.places[content_of(row, old)].discard((name, old.k, old.index))
+                mirror.unnamed.update(dict.fromkeys(old.own_chunks, self.registry.now()))
+            if new is not None:
+                fragment = self._add(name, mirror, row, new)
+                if risk := chunks_at_risk(self.registry.drives[name], set(fragment.own_chunks)):
+                    self.registry.broken("I25", f"{name} stored a fragment, but {risk}")
+            elif old is not None:
+                self._check(content_of(row, old), f"{name} has freed a fragment")
+        for row in (*changes.get("records", ()), *changes.get("held", ())):
+            for version in _coded_in(mirror, row):
+                self._check((row, content_id(version.chunks)), f"{name} has no copy")
+
+    def reread(self, name: str, old: Mirror, mirror: Mirror, view: Any) -> None:
+        """Follow a drive whose data has changed without a commit."""
+        self._lose(name, old, is_excused=True)
+        mirror.fragments = {}
+        for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
+            self._add(name, mirror, row, data)
+        for row in (*mirror.records, *mirror.held):
+            had = [version.chunks for version in old.known(row).versions]
+            back = [version for version in _coded_in(mirror, row) if version.chunks not in had]
+            self.revived.update((row, content_id(version.chunks)) for version in back)
+
+    def departed(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
+        """Check that a node has left the ring without a fragment that is needed."""
+        self._lose(name, mirror, is_excused=is_excused)
+        for row, fragment in mirror.fragments.items():
+            self._check(content_of(row, fragment), f"{name} has left")
+
+    def is_unreadable(self, file: FileId) -> bool:
+        """Return True if an old drive has brought back a version that had lost its fragments."""
+        rows = [row for _, row in self.registry.rows(file)] if self.revived else []
+        return any(each[0] in rows and not self.survives(each, 0) for each in self.revived)
+
+    def is_coded(self, content: RowContent) -> bool:
+        """Return True if any drive has a marked version with this content."""
+        versions = (v for m in self.registry.mirrors.values() for v in _coded_in(m, content[0]))
+        return any(content_id(version.chunks) == content[1] for version in versions)
+
+    def survives(self, content: RowContent, losses: int, *, with_gone: bool = False) -> bool:
+        """Return True if one code has enough fragments left after any so many hosts are lost."""
+        places = {*self.places.get(content, ()), *(self.gone.get(content, ()) if with_gone else ())}
+        hosts = sorted({host_of(name) for name, _, _ in places})
+        return len(hosts) > losses and all(
+            _is_readable({(k, index) for name, k, index in places if host_of(name) not in lost})
+            for lost in combinations(hosts, losses)
+        )
+
+    def _add(self, name: str, mirror: Mirror, row: bytes, data: bytes) -> Fragment:
+        new = mirror.fragments[row] = FRAGMENT.decode(row, data)
+        self.places.setdefault(content_of(row, new), set()).add((name, new.k, new.index))
+        return new
+
+    def _lose(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
+        for row, fragment in mirror.fragments.items():
+            content, place = content_of(row, fragment), (name, fragment.k, fragment.index)
+            self.places[content].discard(place)
+            if is_excused:
+                self.gone.setdefault(content, set()).add(place)
+
+    def _check(self, content: RowContent, what: str) -> None:
+        registry, row = self.registry, content[0]
+        if content in self.revived or not self.is_coded(content) or registry.is_gone(row):
+            return
+        m = self.spare[row[:BASE_BYTES]]
+        if self.survives(content, m, with_gone=True):
+            registry.held("I25")
+        else:
+            told = f"{what} of {registry.told(row)}, which does not survive the loss of {m}"
+            registry.broken("I25", f"{told}: {describe_places(self.places.get(content, set()))}")
+
+
+def content_of(row: bytes, fragment: Fragment) -> RowContent:
+    """Return the content that the fragment in this row belongs to."""
+    return row_keys.row(row[:BASE_BYTES], fragment.key), fragment_rows.split_row(row)[0]
+
+
+def describe_places(places: set[Place]) -> str:
+    """Return fragments as text, for example `n1 has 0 of k=2, n3 has 2 of k=2`."""
+    return (
+        ", ".join(f"{name} has {i} of k={k}" for name, k, i in sorted(places)) or "nobody has any"
+    )
+
+
+def _is_readable(left: set[tuple[int, int]]) -> bool:
+    sizes = [k for k, _ in left]
+    return any(sizes.count(k) >= k for k in sizes)
+
+
+def _coded_in(mirror: Mirror, row: bytes) -> Iterator[Version]:
+    for kept in (mirror.records, mirror.held):
+        yield from (version for version in kept.get(row, EMPTY).versions if version.coded)
