@@ -24,9 +24,9 @@ class CodeChecks(FinalChecks):
         if not coded.spare:
             return True
         for content in coded.gone.keys() - coded.revived:
-            if coded.is_coded(content) and (found := self._plan_of(content[0])):
-                if not _wanted(*found) <= coded.places[content]:
-                    return False
+            found = self._plan_of(content[0])
+            if found and coded.is_coded(content) and not _wanted(*found) <= coded.places[content]:
+                return False
         if any(self._damaged()):
             return False
         coded.gone.clear()
@@ -46,7 +46,8 @@ class CodeChecks(FinalChecks):
                 yield f"{name} still has a full copy of {told}: {describe_places(places)}"
         for content, places in coded.places.items():
             if left := places - allowed.get(content, set()):
-                yield f"fragments of {self.registry.told(content[0])} are left: {describe_places(left)}"
+                told = self.registry.told(content[0])
+                yield f"fragments of {told} are left: {describe_places(left)}"
         yield from self._damaged()
         for name in self.world.running():
             if self.world.node(name).codes.builder.builds:

@@ -268,7 +268,7 @@ def test_a_full_disk_leaves_the_copies_and_says_why(monkeypatch: pytest.MonkeyPa
 
 def _only_for(chosen: object, instead):  # type: ignore[no-untyped-def]
     write = type(chosen).write  # type: ignore[attr-defined]
-    return lambda self, *given: instead(*given) if self is chosen else write(self, *given)
+    return lambda self, *a, **k: instead(*a) if self is chosen else write(self, *a, **k)
 
 
 def test_a_copy_of_a_coded_file_gets_full_copies_although_a_holder_is_down() -> None:
