@@ -226,9 +226,6 @@ class World:
             disks=self.disks[host_of(name)],
         )
         node = OpenNode(start, env)
-        if self._chunk_bytes:
-            bodies = node.coordinator.bodies
-            bodies.inline_max, bodies.chunk_bytes = self._chunk_bytes - 1, self._chunk_bytes
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
         self.trace.add(name, f"starts ({host.starts})")
@@ -243,6 +240,9 @@ class World:
             return False
         finally:
             current[0] = ""
+        if self._chunk_bytes:
+            bodies = node.coordinator.bodies
+            bodies.inline_max, bodies.chunk_bytes = self._chunk_bytes - 1, self._chunk_bytes
         return True
 
     def _left(self, name: str, node: OpenNode) -> None:
