@@ -83,9 +83,8 @@ class Coordinator(BucketOperations):
     ) -> WriteResult:
         """Store a body as a new version of a file.
 
-        `context` says which versions the client has seen, and these are replaced. With None the
-        write replaces whatever the node that gives the dot holds. With an empty context it replaces
-        nothing.
+        It replaces the versions that `context` has seen, so none if that is empty. With None it
+        replaces whatever the node that gives the dot holds.
 
         If `expect` is "absent" or "present", a read quorum is asked first. This raises `FileExists`
         or `NoSuchFile` if the file is not as expected, but two writes at once may both pass. A
