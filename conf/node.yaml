@@ -50,6 +50,14 @@ tls:                       # PEM files for clients' connections. null: plain HTT
                            # and for other machines a certificate that the node makes itself
   cert: null               # the certificate, followed by those that lead to one that clients trust
   key: null                # its private key; both files are read again when they change
+  required: true           # false: other machines may use plain HTTP too, also for secrets. Only for
+                           # a network that you trust, such as that of one compose file
+
+bootstrap:                 # what exists when the node is ready (docs/CONTAINERS.md)
+  key_id: null             # an access key that owns all buckets and may make more. With it, `access`
+  key_secret: null         # is keys by default. The id has at least 3 characters, and the secret 8
+  key_secret_file: null    # a file with the secret, in place of key_secret
+  buckets: []              # e.g. [photos, logs]. They are made as through S3
 
 cluster:
   name: demo               # the same on all nodes; nodes with another cluster name are ignored

@@ -15,7 +15,8 @@ SECTIONS = {
     "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Copies elsewhere": ("backup", "mirror", "remote"),
-    "Access": ("login", "key"),
+    "Events": ("webhook",),
+    "Access": ("login", "key", "token", "secret"),
     "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
@@ -33,8 +34,11 @@ MODULES = {
     "mirror": "dynamo.features.mirrors.verbs.mirror",
     "remote": "dynamo.features.mirrors.verbs.remote",
     "restore": "dynamo.features.restore.verb",
+    "secret": "dynamo.features.secret_change.verb",
+    "token": "dynamo.features.access.verbs.token",
     "trace": "dynamo.features.trace.verb",
     "versions": "dynamo.features.versioning.verb",
+    "webhook": "dynamo.features.webhooks.verb",
 }
 """The modules of the verbs that are not in `dynamo.cli.verbs`."""
 

@@ -31,6 +31,7 @@ REPLACED = ".replaced"
 _FOR_ADMIN = (
     "cluster",
     "problems",
+    "deliveries",
     "audit",
     "trace",
     "events",
@@ -39,6 +40,9 @@ _FOR_ADMIN = (
     "keys",
     "room",
     "remotes",
+    "webhooks",
+    "secret",
+    "token",
     "backup",
 )
 """Words after `/v1/` in the paths for which a node wants the admin token."""

@@ -70,22 +70,39 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
     return CertificateWithKey(made.public_bytes(Encoding.PEM), private)
 
 
-def _authority(secret: str, cluster: str) -> bytes:
-    key = _authority_key(secret, cluster)
+def issue_chain(
+    secrets: Sequence[str], cluster: str, hosts: Iterable[str], now: float
+) -> CertificateWithKey:
+    """Return a new certificate under the CA of the first secret, for which the others vouch.
+
+    After a rotation, clients keep the CA that they have. A program that derives the CA from the
+    present secret finds its way to the same certificate (RFC 4210 §4.4.1, "old with new").
+    """
+    made = issue(secrets[0], cluster, hosts, now)
+    if len(secrets) == 1:
+        return made
+    links = (_authority(secrets[0], cluster, signed_with=other) for other in secrets[1:])
+    return CertificateWithKey(made.certificate + b"".join(links), made.key)
+
+
+def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
+    key, signer = _authority_key(secret, cluster), _authority_key(signed_with or secret, cluster)
     made = (
         x509.CertificateBuilder()
         .subject_name(_NAME)
         .issuer_name(_NAME)
         .public_key(key.public_key())
-        .serial_number(1)
+        .serial_number(x509.random_serial_number() if signed_with else 1)
         .not_valid_before(_BEGIN)
         .not_valid_after(_END)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(for_authority=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
     )
-    return made.public_bytes(Encoding.PEM)
+    if signed_with:
+        signer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+        made = made.add_extension(signer_id, critical=False)
+    return made.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
 def _authority_key(secret: str, cluster: str) -> ec.EllipticCurvePrivateKey:

@@ -47,7 +47,8 @@ _OF_WEBHOOK = re.compile(
     rf"{variable_of(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
 )
 _NOT_SETTINGS = re.compile(
-    r"DYNAMO_(NODE|KEY|CA|(REMOTE|BACKUP)_\w+|(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?)"
+    r"DYNAMO_(NODE|KEY|CA|(REMOTE|BACKUP)_\w+|WEBHOOK_(TOKEN|SECRET)"
+    r"|(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?)"
 )
 """Variables of the command `dynamo`, and those that Kubernetes sets in every container if a service
 has a name such as `dynamo`."""

@@ -20,6 +20,7 @@ import attrs
 import msgspec
 
 from dynamo.config.client_certificates import client_authorities
+from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
@@ -60,6 +61,23 @@ class Preparation:
     folder: SecretFolder | None = None
     """The place for the first access key, None for a node without a real disk."""
 
+    rotated: RotatedSecrets = attrs.field(factory=RotatedSecrets)
+
+    configured_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
+    """The secrets as the settings have them. A rotation leaves them behind."""
+
+    def refresh(self) -> Preparation:
+        """Return the preparation with the secrets that the cluster has changed to since.
+
+        A process that its supervisor starts again needs them. Raise `ConfigError`.
+        """
+        rotated = self.rotated if self.folder is None else self.folder.read_rotated()
+        if rotated == self.rotated:
+            return self
+        config = with_secret(self.config)
+        secrets = self.certificate_secrets and rotated.certificate_secrets(config.cluster.secrets)
+        return attrs.evolve(self, config=config, rotated=rotated, certificate_secrets=secrets)
+
 
 def prepare(
     config: Config,
@@ -77,6 +95,7 @@ def prepare(
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"
+    configured, rotated = config.cluster.secrets, folder.read_rotated()
     config = with_secret(config)
     if not config.listen.cluster.is_loopback and is_new:
         if config.cluster.secret is None and is_first:
@@ -100,17 +119,27 @@ def prepare(
             # Nodes that start together may have no first one. Or nobody needed a token until now.
             spare = new_secret(random_bytes)
     assert admin_token is None or isinstance(admin_token, str)
+    _prepare_members(config, folder)
+    secrets = _certificate_secrets(config, folder, rotated, random_bytes)
+    return Preparation(
+        config, secrets, starts_cluster, admin_token or "", spare, folder, rotated, configured
+    )
+
+
+def _prepare_members(config: Config, folder: SecretFolder) -> None:
+    """Note that the node has a secret. Raise `ConfigError` if `cluster.tls` lacks one."""
     cluster = config.cluster
     if cluster.secrets and not cluster.sends_open:
-        # An operator who begins to sign the certificates of members needs it (docs/SECURITY.md).
-        trusted = b"".join(authority(secret, cluster.name) for secret in cluster.secrets)
-        folder.write(MEMBERS, trusted.decode())
+        store_member_authorities(folder, cluster.secrets, cluster.name)
         folder.write_mark()
     if cluster.tls.ca is not None and cluster.accepts_open:
         problem = "needs cluster.secret on all nodes, without null. It encrypts the gossip"
         raise ConfigError("cluster.tls", problem)
-    secrets = _certificate_secrets(config, folder, random_bytes)
-    return Preparation(config, secrets, starts_cluster, admin_token or "", spare, folder)
+
+
+def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], cluster: str) -> None:
+    """Write the file that an operator needs who begins to sign the certificates of members."""
+    folder.write(MEMBERS, b"".join(authority(secret, cluster) for secret in secrets).decode())
 
 
 def _is_new(where: Path) -> bool:
@@ -123,10 +152,14 @@ def _is_new(where: Path) -> bool:
 def with_secret(config: Config) -> Config:
     """Return the configuration with the secret that the node has made, unless it has another one.
 
-    Raise `ConfigError` if the file with the secret cannot be used.
+    A secret that the cluster has rotated gives way to its successor. Raise `ConfigError` if a file
+    with secrets cannot be used.
     """
-    secret = config.cluster.secret or SecretFolder(config.node.data_dir).read("cluster")
+    folder = SecretFolder(config.node.data_dir)
+    secret = config.cluster.secret or folder.read("cluster")
     cluster = msgspec.structs.replace(config.cluster, secret=secret)
+    if (listed := folder.read_rotated().apply(cluster.listed_secrets)) != cluster.listed_secrets:
+        cluster = msgspec.structs.replace(cluster, secret=listed)
     return msgspec.structs.replace(config, cluster=cluster)
 
 
@@ -190,12 +223,15 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
 
 
 def _certificate_secrets(
-    config: Config, folder: SecretFolder, random_bytes: Callable[[int], bytes]
+    config: Config,
+    folder: SecretFolder,
+    rotated: RotatedSecrets,
+    random_bytes: Callable[[int], bytes],
 ) -> tuple[str, ...]:
     """Return the secrets for certificates, and store the certificate authority for clients."""
     if not config.is_exposed or config.tls.cert is not None:
         return ()
-    secrets = config.cluster.secrets
+    secrets = rotated.certificate_secrets(config.cluster.secrets)
     if not secrets:
         known = folder.read("clients")
         if not isinstance(known, str):

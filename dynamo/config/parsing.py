@@ -52,7 +52,7 @@ _INVISIBLE = "has an invisible character; type the key and the spaces before it 
 _ACCESS = ("open", "keys")
 _ADDRESSES = ("listen.api", "listen.cluster", "advertise.api", "advertise.cluster")
 _OPTIONAL_ADDRESSES = ("listen.s3", "listen.admin", "advertise.s3")
-_LISTS = ("cluster.seeds", "advertise.names")
+_LISTS = ("cluster.seeds", "advertise.names", "bootstrap.buckets")
 _USUAL_PORTS = {"api": 8001, "cluster": 7001, "seeds": 7001, "s3": 9001, "admin": 8101}
 _PATHS = (
     "tls.cert",
@@ -63,6 +63,7 @@ _PATHS = (
     "cluster.secret_file",
     "cluster.admin_token_file",
     "cluster.metrics_token_file",
+    "bootstrap.key_secret_file",
     "log.audit",
 )
 _NULL_IS_LEFT_OUT = (
@@ -71,6 +72,7 @@ _NULL_IS_LEFT_OUT = (
     "advertise.api",
     "advertise.cluster",
     "advertise.names",
+    "bootstrap.buckets",
     *_OPTIONAL_ADDRESSES,
 )
 """Keys for which null means the same as leaving out the key."""
@@ -98,6 +100,8 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     node["disks"] = _read_folders(node.get("disks"), base)
     if access is not None and access not in _ACCESS:
         raise ConfigError("access", f"{shown(access)} is not a kind of access; use open or keys")
+    if access is None and sections["bootstrap"].get("key_id"):
+        access = "keys"
     for full in _PATHS:
         section, _, key = full.rpartition(".")
         path = sections[section].get(key)

@@ -98,6 +98,18 @@ class EventsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The webhooks by name. `dynamo.config.webhooks` reads them."""
 
 
+class BootstrapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `bootstrap`: an access key and buckets that exist when the node is ready."""
+
+    key_id: str | None = None
+    key_secret: str | None = None
+    key_secret_file: Path | None = None
+    buckets: tuple[str, ...] = ()
+
+    def __repr__(self) -> str:
+        return f"Bootstrap(key_id={self.key_id!r}, buckets={self.buckets!r})"
+
+
 class LogConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `log`: the format of log lines, the lowest level, and the audit log."""
 
@@ -120,6 +132,7 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     lifecycle: LifecycleConfig = LifecycleConfig()
     events: EventsConfig = msgspec.field(default_factory=EventsConfig)
     log: LogConfig = LogConfig()
+    bootstrap: BootstrapConfig = BootstrapConfig()
 
     access: Literal["open", "keys"] | None = None
     """Everybody may do everything ("open"), or clients need an access key ("keys"). None means that

@@ -10,6 +10,7 @@ import codecs
 import stat
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -22,36 +23,43 @@ from dynamo.text.text import decode_text
 
 FILE_BYTES_MAX = 64 * 1024
 NO_SECRET = "null"
-_KEYS = ("secret", "admin_token", "metrics_token")
+_KEYS = ("cluster.secret", "cluster.admin_token", "cluster.metrics_token", "bootstrap.key_secret")
 
 
 def read_secrets(config: Config) -> Config:
     """Return the configuration with the secrets from its files. Raise `ConfigError` if one cannot
     be used."""
-    found: dict[str, Any] = {}
     for key in _KEYS:
-        path = getattr(config.cluster, f"{key}_file")
+        path = _file_of(config, key)
         if path is None:
             continue
         try:
-            keeps_mark = f"cluster.{key}_file" in config.verbatim
-            found[key] = read_secret(path, is_list=key == "secret", keeps_mark=keeps_mark)
-            check(f"cluster.{key}", found[key])
+            keeps_mark = f"{key}_file" in config.verbatim
+            found = read_secret(path, is_list=key == "cluster.secret", keeps_mark=keeps_mark)
+            check(key, found)
         except OSError as error:
             problem = f"{path} cannot be read ({error.strerror}); give the path of a readable file"
-            raise ConfigError(f"cluster.{key}_file", problem) from None
+            raise ConfigError(f"{key}_file", problem) from None
         except ValueError as error:
-            raise ConfigError(f"cluster.{key}_file", f"{path} {error}") from None
+            raise ConfigError(f"{key}_file", f"{path} {error}") from None
         except ConfigError as error:
-            raise ConfigError(f"cluster.{key}_file", f"{path}: {error.problem}") from None
-    return msgspec.structs.replace(config, cluster=msgspec.structs.replace(config.cluster, **found))
+            raise ConfigError(f"{key}_file", f"{path}: {error.problem}") from None
+        name, _, field = key.partition(".")
+        section = msgspec.structs.replace(getattr(config, name), **{field: found})
+        config = msgspec.structs.replace(config, **{name: section})
+    return config
+
+
+def _file_of(config: Config, key: str) -> Path | None:
+    path: Path | None = attrgetter(f"{key}_file")(config)
+    return path
 
 
 def find_marked(config: Config) -> Iterator[str]:
-    """Yield the keys whose files with secrets begin with a byte order mark."""
+    """Yield the keys of the cluster whose files with secrets begin with a byte order mark."""
     for key in _KEYS:
-        if has_mark(getattr(config.cluster, f"{key}_file")):
-            yield f"cluster.{key}_file"
+        if key.startswith("cluster.") and has_mark(_file_of(config, key)):
+            yield f"{key}_file"
 
 
 def has_mark(path: Path | None) -> bool:
@@ -110,7 +118,7 @@ def _is_written_out(secret: object) -> bool:
 
 def files_open_to_others(config: Config) -> Iterator[Path]:
     """Yield the files with secrets that every user of this machine can read."""
-    paths = [getattr(config.cluster, f"{key}_file") for key in _KEYS]
+    paths = [_file_of(config, key) for key in _KEYS]
     for path in (*paths, config.tls.key, config.cluster.tls.key, config.file_with_secrets):
         try:
             if path is not None and path.stat().st_mode & stat.S_IROTH:

@@ -1,7 +1,8 @@
 """The folder `secrets` in a data directory, with the secrets that a node has made by itself.
 
     cluster        the secret that all members share
-    admin          the admin token, on the node that has started the cluster
+    rotated        the secrets since `dynamo secret rotate` (`dynamo.config.rotated_secrets`)
+    admin          the admin token, on the node that has started the cluster or has replaced it
     first_key      the first access key, on the node that has made it; the node never reads it
     open_access    says that the node has joined a cluster without access keys
     name           the name that `dynamo init` has given the cluster
@@ -20,13 +21,16 @@ cluster has a secret.
 from __future__ import annotations
 
 import base64
+import json
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import attrs
+import msgspec
 
+from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_mark, read_secret
 from dynamo.config.validation import check
@@ -98,6 +102,20 @@ class SecretFolder:
         Raise `ConfigError` if that is not possible.
         """
         self._write(self.where / name, text)
+
+    def read_rotated(self) -> RotatedSecrets:
+        """Return the content of the file `rotated`. Raise `ConfigError` if it cannot be used."""
+        try:
+            return msgspec.json.decode(str(self.read("rotated") or "{}"), type=RotatedSecrets)
+        except msgspec.MsgspecError:
+            problem = f"{self.where / 'rotated'} is damaged. Copy it from another node"
+            raise ConfigError("", problem) from None
+
+    def write_rotated(self, rotated: RotatedSecrets) -> None:
+        """Write the file `rotated`, and at the end of a rotation `cluster` too, as `write` does."""
+        self.write("rotated", json.dumps(msgspec.structs.asdict(rotated)) + "\n")
+        if len(rotated.secrets) == 1:
+            self.write("cluster", f"{rotated.secrets[0]}\n")
 
     def delete(self, name: str) -> None:
         """Delete a file."""

@@ -17,7 +17,8 @@ from typing import Any
 import attrs
 
 from dynamo.config.member_settings import PORT_STEP, member_config
-from dynamo.config.schema import Config, ConfigError
+from dynamo.config.schema import BootstrapConfig, Config, ConfigError
+from dynamo.errors import BadRequest
 from dynamo.kernel.gossip.swim.member import (
     IDENTITY_MAX,
     INCARNATION_MAX,
@@ -26,7 +27,9 @@ from dynamo.kernel.gossip.swim.member import (
     validation_error,
 )
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.settings import GossipConfig, ReplicationConfig
+from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 from dynamo.text.text import has_variable
 from dynamo.text.values import Misread
 
@@ -42,7 +45,7 @@ SETTINGS_BYTES_MIN = 1024 * 1024
 SECONDS_RANGE = (0.001, 1_000_000_000)
 """Smallest and largest number of seconds that any key may have."""
 
-_NAME_KEYS = ("name", "zone", "data_dir")
+_NAME_KEYS = ("name", "zone", "data_dir", "key_id")
 _FILE_KEYS = ("_file", "audit", ".ca", ".cert", ".key")
 
 NOT_REPLACED = "has a variable that nothing has replaced; write it like ${NAME} or ${NAME:-DEFAULT}"
@@ -77,6 +80,13 @@ def _is_name(text: str) -> bool:
         and text not in (".", "..")
         and "/" not in text
     )
+
+
+def _is_bucket(name: str) -> bool:
+    try:
+        return name.isprintable() and bool(check_bucket(name))
+    except BadRequest:
+        return False
 
 
 def _positive(value: float | None) -> bool:
@@ -142,6 +152,15 @@ RULES: dict[str, Rule] = {
     "cluster.tls.key": _PEM_FILE,
     "tls.cert": _PEM_FILE,
     "tls.key": _PEM_FILE,
+    "tls.required": Rule("true or false", "one of these words"),
+    "bootstrap.key_id": Rule(ID_RULE, "e.g. app", is_key_id),
+    "bootstrap.key_secret": Rule(SECRET_RULE, "a long random text", is_key_secret),
+    "bootstrap.key_secret_file": _FILE,
+    "bootstrap.buckets": Rule(
+        "a list of names of buckets, which have no slash",
+        "e.g. [photos, logs]",
+        lambda value: all(map(_is_bucket, value)),
+    ),
     "cluster.name": Rule(_NAME, "e.g. demo", _is_name),
     "cluster.seeds": Rule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
     "cluster.secret": Rule(
@@ -304,10 +323,21 @@ def check_relations(config: Config) -> None:
     for key in ("secret", "admin_token", "metrics_token"):
         if None not in (getattr(config.cluster, key), getattr(config.cluster, f"{key}_file")):
             raise ConfigError(f"cluster.{key}_file", f"is given beside cluster.{key}; keep one")
+    _check_bootstrap(config.bootstrap)
     _check_addresses(config)
     _check_ranges(config)
     _check_processes(config)
     _check_length(member_config(config, config.node.processes - 1))
+
+
+def _check_bootstrap(wanted: BootstrapConfig) -> None:
+    """Raise `ConfigError` unless the key has an id and one secret, or neither."""
+    if wanted.key_secret and wanted.key_secret_file:
+        problem = "is given beside bootstrap.key_secret; keep one"
+        raise ConfigError("bootstrap.key_secret_file", problem)
+    if bool(wanted.key_id) != bool(wanted.key_secret or wanted.key_secret_file):
+        missing = "bootstrap.key_secret" if wanted.key_id else "bootstrap.key_id"
+        raise ConfigError(missing, "is missing; a key needs an id and a secret")
 
 
 def _check_processes(config: Config) -> None:

@@ -18,6 +18,7 @@ from dynamo.text.urls import parse_url
 from dynamo.text.values import Misread, describe_type, read_values
 
 SECTION = "events.webhooks"
+NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _EXAMPLE = '{url: "http://192.0.2.7:8080/"}'
 _SECRETS = ("token", "secret")
 _RANGES = {"records_per_request": (1, 1000), "requests_at_once": (1, 256), "timeout": (1, 3600)}
@@ -33,7 +34,7 @@ def read_webhooks(given: object, base: Path) -> dict[str, Webhook]:
     found = {}
     for written, values in given.items():
         name = str(written)  # MinIO's users call their first webhook 1.
-        if isinstance(written, bool) or not re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", name):
+        if isinstance(written, bool) or not NAME.fullmatch(name):
             problem = "is not a name; use up to 64 letters, digits, '_', '.' and '-', in quotes"
             raise ConfigError(SECTION, f"{shown(written)} {problem}")
         found[name] = _read_webhook(f"{SECTION}.{name}", values, base)

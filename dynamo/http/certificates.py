@@ -62,15 +62,16 @@ class IssuedCertificate:
         self, issue: Callable[[], CertificateWithKey], seconds: Callable[[], float]
     ) -> None:
         self._issue, self._seconds = issue, seconds
-        self._renew()
+        self.renew()
 
     def getContext(self) -> SSL.Context:
         """Return the settings for a new connection."""
         if self._seconds() - self._issued >= RENEW_S:
-            self._renew()
+            self.renew()
         return self._context
 
-    def _renew(self) -> None:
+    def renew(self) -> None:
+        """Show new connections a new certificate."""
         made, self._issued = self._issue(), self._seconds()
         self._context, self.expires, _ = _make_context(made.certificate, made.key)
 

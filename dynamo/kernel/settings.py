@@ -146,6 +146,9 @@ class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     key: Path | None = None
     """PEM file with the private key of the certificate."""
 
+    required: bool = True
+    """False if clients on other machines may use plain HTTP too, because the network is trusted."""
+
 
 class MemberTlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The part `cluster.tls`: certificates of the operator for connections between nodes.

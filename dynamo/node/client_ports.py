@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from dynamo.config import Address
-from dynamo.config.client_certificates import issue
-from dynamo.config.first_start import Preparation
+from dynamo.config import Address, Config
+from dynamo.config.client_certificates import issue_chain
 from dynamo.features.s3.error_answers import describe_error, describe_error_elsewhere
+from dynamo.features.secret_change.member import OwnSecrets
 from dynamo.features.website.hosts import SiteHosts
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
@@ -18,6 +18,7 @@ from dynamo.http.gate import Gate, WithoutOperators
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
+from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 
 
@@ -47,8 +48,8 @@ def build_client_ports(
             return site
         # Programs on this machine, such as health checks, may do without TLS. So may everybody if
         # there is no access control. The node refuses the others in words.
-        is_own = settings.tls.cert is None
-        return OptionalTls(site, certificate, reactor, lambda: is_own, site.connections)
+        takes_plain = settings.tls.cert is None or not settings.tls.required
+        return OptionalTls(site, certificate, reactor, lambda: takes_plain, site.connections)
 
     return ClientPorts(reactor, sites, factory_of)
 
@@ -70,20 +71,21 @@ def site_hosts(kernel: Kernel) -> SiteHosts:
 
 
 def client_certificate(
-    preparation: Preparation, seconds: Callable[[], float], wall_clock: Callable[[], float]
+    config: Config, secrets: OwnSecrets, env: Environment
 ) -> FileCertificate | IssuedCertificate | None:
     """Return the certificate of a node, or None if its clients talk without TLS.
 
-    `seconds` is a monotonic clock, and `wall_clock` returns seconds since the epoch. Raise
-    `BadCertificate` if the operator's files do not work.
+    Raise `BadCertificate` if the operator's files do not work.
     """
-    config, secrets = preparation.config, preparation.certificate_secrets
     if config.tls.cert is not None and config.tls.key is not None:
         files = config.tls.cert, config.tls.key
-        return FileCertificate(files, partial(load_for_clients, *files), seconds)
-    if not secrets:
+        return FileCertificate(files, partial(load_for_clients, *files), env.reactor.seconds)
+    if not secrets.certificate_secrets:
         return None
-    hosts = ("localhost", "127.0.0.1", "::1", *config.host_names)
-    return IssuedCertificate(
-        lambda: issue(secrets[0], config.cluster.name, hosts, wall_clock()), seconds
+    name, hosts = config.cluster.name, ("localhost", "127.0.0.1", "::1", *config.host_names)
+    certificate = IssuedCertificate(
+        lambda: issue_chain(secrets.certificate_secrets, name, hosts, env.wall_clock()),
+        env.reactor.seconds,
     )
+    secrets.on_change = certificate.renew
+    return certificate

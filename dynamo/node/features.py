@@ -20,6 +20,7 @@ from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import ClusterCatalog
+from dynamo.features.bootstrap.service import Bootstrap
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.codes.api import CodesApi
 from dynamo.features.codes.service import Codes, build_downloads
@@ -51,13 +52,19 @@ from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
 from dynamo.features.quotas.service import BucketFull, Quotas
 from dynamo.features.restore.api import RestoreApi
+from dynamo.features.secret_change.api import SecretApi
+from dynamo.features.secret_change.member import OwnSecrets
+from dynamo.features.secret_change.service import SecretChanges
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
+from dynamo.features.webhooks.registry import WebhookRegistry
+from dynamo.features.webhooks.rules_api import WebhookRulesApi
 from dynamo.features.webhooks.service import Webhooks
+from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
@@ -117,21 +124,36 @@ class Features:
         self.feed = _add_feed(kernel, config)
         self.changes = self.feed.reader
         self.acceptor = _add_conditions(kernel)
+        sealing = self.encryption.sealing
+        self.webhooks = WebhookRegistry(config.events.webhooks, coordinator.buckets, sealing)
         self.mirrors, self.deliveries = _add_deliveries(
-            kernel, config, self.changes, self.encryption
+            kernel, config, self.changes, self.encryption, self.webhooks
         )
         self.codes = Codes(kernel)
-        self.problem_sources = (self.deliveries, self.audit, self.codes.status)
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
         # The secrets lie in the data directory of the host's first process.
         self.disks = DiskService(kernel, (preparation.folder or config.node).data_dir)
-        self.access = AccessControl(kernel, preparation)
+        self.access = AccessControl(kernel, preparation, sealing)
+        self.bootstrap = Bootstrap(
+            config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
+        )
+        self.secret = SecretChanges(kernel, OwnSecrets(kernel, preparation, sealing), sealing)
+        kernel.replica.local.handlers.update(self.secret.handlers())
+        self.problem_sources = (
+            self.deliveries,
+            self.audit,
+            self.codes.status,
+            self.bootstrap,
+            self.secret,
+        )
 
     def start(self) -> None:
         """Begin the work that no request asks for."""
         self.deliveries.start()
+        self.bootstrap.start()
+        self.secret.start()
         if self._preparation.config.node.process == 0:  # It has the secrets of the host.
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 tell_cluster(self._preparation)
@@ -141,6 +163,8 @@ class Features:
     async def stop(self) -> None:
         """End that work, and answer the clients that wait for changes."""
         self.access.setup.stop()
+        self.bootstrap.stop()
+        self.secret.stop()
         await self.deliveries.stop()
         self.changes.waiters.stop()
 
@@ -151,6 +175,9 @@ class Features:
         yield VersionsApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
+        yield WebhooksApi(self.webhooks, coordinator).app
+        random_bytes = self._kernel.env.random_bytes
+        yield WebhookRulesApi(self.webhooks, coordinator, self.changes, random_bytes).app
         yield MirrorsApi(self.mirrors).app
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
@@ -164,6 +191,7 @@ class Features:
         yield TraceApi(coordinator).app
         yield DisksApi(self.disks).app
         yield from self.access.routes()
+        yield SecretApi(self.secret, config.cluster.name).app
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 
     def s3(self) -> ApiRoutes:
@@ -171,7 +199,7 @@ class Features:
         from dynamo.node.s3_port import build_s3  # It takes long to load.
 
         kernel, config = self._kernel, self._preparation.config
-        return build_s3(kernel, config, self.access, self.encryption, self.changes)
+        return build_s3(kernel, config, self.access, self.encryption, self.changes, self.webhooks)
 
 
 def _add_observers(kernel: Kernel) -> RequestObservers:
@@ -205,12 +233,16 @@ def _add_conditions(kernel: Kernel) -> Acceptor:
 
 
 def _add_deliveries(
-    kernel: Kernel, config: Config, feed: FeedReader, encryption: Encryption
+    kernel: Kernel,
+    config: Config,
+    feed: FeedReader,
+    encryption: Encryption,
+    registry: WebhookRegistry,
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
     events, coordinator = config.events, kernel.coordinator
     http = HttpClients(kernel.env.reactor, OwnPorts(config, kernel.cluster.view), config.proxies)
-    webhooks = Webhooks(events.webhooks, http, kernel.cluster.agreed_clock.wall_ms)
+    webhooks = Webhooks(registry, http, kernel.cluster.agreed_clock.wall_ms)
     mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
     kernel.replica.local.handlers.update(service.handlers())

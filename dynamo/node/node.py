@@ -83,7 +83,7 @@ class Node(Service):
 
     def _build_servers(self) -> None:
         kernel, features, env = self.kernel, self.features, self._env
-        certificate = client_certificate(self._preparation, env.reactor.seconds, env.wall_clock)
+        certificate = client_certificate(self.config, features.secret.own, env)
         self._ops = Ops(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check
         apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())

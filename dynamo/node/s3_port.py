@@ -14,6 +14,7 @@ from dynamo.features.mirrors import s3_operations as mirrors
 from dynamo.features.object_lock import s3_operations as object_lock
 from dynamo.features.s3.api import S3Api
 from dynamo.features.s3.store import S3Store
+from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.s3_operations import Notifications
 from dynamo.features.website import s3_operations as website
 from dynamo.features.website.visits import Sites
@@ -23,10 +24,15 @@ from dynamo.node.client_ports import site_hosts
 
 
 def build_s3(
-    kernel: Kernel, config: Config, access: AccessControl, encryption: Encryption, feed: Feed
+    kernel: Kernel,
+    config: Config,
+    access: AccessControl,
+    encryption: Encryption,
+    feed: Feed,
+    webhooks: WebhookRegistry,
 ) -> ApiRoutes:
     """Return the web application of the S3 port."""
-    rng, notifications = kernel.env.dice(), Notifications(config.events.webhooks, feed)
+    rng, notifications = kernel.env.dice(), Notifications(webhooks, feed)
     store = S3Store(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),

@@ -57,5 +57,10 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
             f"`access` is open, so anybody who reaches {where} can read, change and delete all "
             "files. With `access: keys` clients need an access key."
         )
+    elif config.is_exposed and not config.tls.required:
+        yield (
+            "`tls.required` is false, so whoever listens on the network can read the files and "
+            "secrets of clients that use http://."
+        )
     for path in files_open_to_others(config):
         yield f"Every user of this machine can read the secret in {path}. Run: chmod 600 {path}"

@@ -69,6 +69,11 @@ def _configure(start: supervisor_messages.Start) -> Config:
 def _start_member(
     start: supervisor_messages.Start, reactor: Any, decoder: supervisor_messages.Decoder
 ) -> Member:
+    try:
+        # The cluster's secret may have changed since the supervisor has started.
+        start = attrs.evolve(start, host=start.host.refresh())
+    except DynamoError as error:
+        refuse_start(str(error))
     config = _configure(start)
     # The supervisor starts the process again, so it needs no command for that.
     restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))

@@ -32,7 +32,7 @@ BAD = [
     (
         LISTEN + "foo: bar\n",
         "foo: is not a key; known here: node, listen, advertise, tls, cluster, replication, "
-        "gossip, limits, repair, lifecycle, events, log, access",
+        "gossip, limits, repair, lifecycle, events, log, bootstrap, access",
     ),
     (LISTEN + "nodes: {}\n", "nodes: is not a key; did you mean node?"),
     (

@@ -21,6 +21,7 @@ from dynamo.client.login import (
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList, node_url
 from dynamo.client.session import Session
+from dynamo.text.keys import join_key
 
 
 @click.command()
@@ -60,6 +61,7 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
         is_key = "." in text and _is_key(session, given._replace(key=text))
         given = given._replace(**{"key" if is_key else "admin_token": text})
     _check(session, given)
+    given = given._replace(key=_mark_dots(session, given))
     login = Login(node, given.key or stored.key, given.admin_token or stored.admin_token, authority)
     if {before.key, before.admin_token} - {"", login.key, login.admin_token}:
         click.echo(f"The former login for {before.node} is now in {set_login_aside()}.", err=True)
@@ -87,6 +89,17 @@ def _is_key(session: Session, given: Login) -> bool:
     client = NodeClient(NodeList(given.node, None), session.timing, given)
     answer = client.ask("GET", "/v1/access", accept=(404,))
     return answer.status == 404 or answer.json()["client"] != "admin"
+
+
+def _mark_dots(session: Session, given: Login) -> str:
+    """Return the key with %2E for each dot in its id. Only the node knows where that ends."""
+    if given.key.count(".") < 2:
+        return given.key
+    client = NodeClient(NodeList(given.node, None), session.timing, given._replace(admin_token=""))
+    key = client.ask("GET", "/v1/access").json()["key"]
+    if key is None or not given.key.startswith(f"{key['id']}."):
+        return given.key
+    return join_key(key["id"], given.key[len(key["id"]) + 1 :])
 
 
 def _check(session: Session, given: Login) -> None:

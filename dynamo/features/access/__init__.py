@@ -9,10 +9,10 @@ Keys and rights are entries of the kernel's table of buckets.
     rights                  the questions that handlers can ask about their client
     condition_values        the facts about a request that bucket policies compare
     key_limits              the share of connections and memory that one key may use
-    keys, keys_api          making and revoking keys, their rights, and links
+    keys, keys_api          keys, their rights, the admin token, and links
     access_api              `/v1/access`
     setup                   the first key and the admin token of a cluster
     openapi                 the credentials in `/openapi.json`
     rules/                  signatures, rights, ACLs and policies, without I/O
-    verbs/                  `dynamo key` and `dynamo link`
+    verbs/                  `dynamo key`, `dynamo token` and `dynamo link`
 """

@@ -95,6 +95,9 @@ class Credentials:
     requires_tls: bool = False
     """True if only clients on this machine may do without TLS."""
 
+    trusts_network: bool = False
+    """True if all clients may do without TLS, also if they send a secret."""
+
     def identify(self, request: Request, host_bucket: str | None = None) -> Client:
         """Return the client of a request.
 
@@ -107,9 +110,11 @@ class Credentials:
         """
         if request.head.query.count(b"&") >= PARAMETERS_MAX:
             raise BadRequest("bad_parameter", f"There are more than {PARAMETERS_MAX} parameters.")
-        if self.requires_tls and not request.is_private():
+        if self.requires_tls and not (self.trusts_network or request.is_private()):
             raise AccessDenied(
-                "not_private", "This node only talks over TLS. Use https:// instead of http://."
+                "not_private",
+                "This node only talks over TLS. Use https:// instead of http://. In a network that "
+                "you trust, start it with DYNAMO_TLS_REQUIRED=false.",
             )
         head = request.head
         place = b"/" + host_bucket.encode() if host_bucket else b""
@@ -126,7 +131,8 @@ class Credentials:
         scheme, _, given = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
             return NOBODY
-        _require_privacy(request)
+        if not self.trusts_network:
+            _require_privacy(request)
         if scheme.lower() == b"bearer":
             return self._by_token(decode_credential(given.strip()))
         if scheme.lower() == b"basic":

@@ -29,6 +29,7 @@ from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     FIRST,
+    FORMER_ADMIN,
     NAME_BYTES_MAX,
     Right,
     StoredKey,
@@ -71,6 +72,14 @@ class KeyExists(CallersFault):
             f"The access key {key_id!r} exists, with another secret. `dynamo key rotate` changes "
             "a secret."
         )
+
+
+class FormerToken(CallersFault):
+    code = "former_token"
+    http_status = 409
+
+    def __init__(self) -> None:
+        super().__init__("This admin token was replaced once, and never counts again.")
 
 
 @attrs.frozen
@@ -327,8 +336,18 @@ class AccessKeys:
         return secret
 
     async def set_admin_token(self, token: str) -> None:
-        """Let all members accept this admin token, and no other. Raises `QuorumNotMet`."""
-        await self._store(ADMIN, token_digest(token))
+        """Let all members accept this admin token, and no other.
+
+        The present one is noted as replaced first, so no node that still has it in a file brings it
+        back. Raises `FormerToken` and `QuorumNotMet`.
+        """
+        digest, known = token_digest(token), await self.buckets.latest(ADMIN)
+        if known.properties.entry != digest:
+            if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).is_there:
+                raise FormerToken
+            if known.is_there:
+                await self._store(FORMER_ADMIN + known.properties.entry.hex(), b"")
+        await self._store(ADMIN, digest)
 
     async def make_admin_token(self, token: str) -> None:
         """Let all members accept this admin token, if the cluster has none.

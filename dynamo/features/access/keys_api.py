@@ -8,8 +8,9 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
-from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
+from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
@@ -69,12 +70,19 @@ class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     """By default a random one."""
 
 
-class _Rotation(msgspec.Struct, forbid_unknown_fields=True):
+class _KeyRotation(msgspec.Struct, forbid_unknown_fields=True):
     secret: str | None = None
     """The new secret, by default a random one."""
 
     overlap: Annotated[int, msgspec.Meta(ge=0, le=OVERLAP_S_MAX), SECONDS] = 0
     """Seconds for which the present secret is still accepted."""
+
+
+class _NewToken(msgspec.Struct, forbid_unknown_fields=True):
+    token: Annotated[
+        str, msgspec.Meta(min_length=TOKEN_CHARS_MIN, max_length=255, pattern="^[!-~]+$")
+    ]
+    """A long random text. The client chooses it, so it is not lost together with an answer."""
 
 
 class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
@@ -202,13 +210,13 @@ class KeysApi:
     @describe(
         "Keys",
         path=_KEY_ID,
-        body=_Rotation,
+        body=_KeyRotation,
         answers={200: _MadeKey},
         errors=(NoSuchKey, NotOffered),
     )
     async def rotate_key(self, request: Request, key_id: str) -> Answer:
         """Give an access key a new secret. Its id, its rights and its buckets stay."""
-        wanted = await read_json(request, _Rotation)
+        wanted = await read_json(request, _KeyRotation)
         until_ms = int((self._wall_clock() + wanted.overlap) * 1000) if wanted.overlap else 0
         made = await self._keys.rotate(decode_path(key_id.encode()), wanted.secret, until_ms)
         return self._show_secret(made, 200)
@@ -245,6 +253,22 @@ class KeysApi:
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )
         return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
+
+    @app.route("/v1/token", methods=["PUT"])
+    @describe(
+        "Keys",
+        body=_NewToken,
+        answers={
+            204: Returned(None, "All nodes that are up accept the new token, and not the old.")
+        },
+        errors=(FormerToken, NotOffered),
+    )
+    async def replace_token(self, request: Request) -> Answer:
+        """Replace the admin token. One in the configuration of a node is still accepted there."""
+        wanted = await read_json(request, _NewToken)
+        self._keys.require_upgrade("This way to replace the admin token")
+        await self._keys.set_admin_token(wanted.token)
+        return Answer(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
     @describe("Keys", needs="own bucket", answers={200: _Rights})

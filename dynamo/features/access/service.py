@@ -24,7 +24,7 @@ from dynamo.ops.cluster.host_status import host_statuses
 class AccessControl:
     """The keys of a node, and the gate in front of its routes."""
 
-    def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
+    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
         self._kernel, self._config = kernel, preparation.config
         config, coordinator, view = preparation.config, kernel.coordinator, kernel.cluster.view
         self.asks_for_keys = config.access == "keys" or (
@@ -32,8 +32,6 @@ class AccessControl:
             config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
         )
         """True if clients of this node need an access key."""
-        secrets = config.cluster.listed_secrets
-        sealing = SealingKeys(coordinator.buckets, secrets, kernel.env.random_bytes)
         self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessSetup(
             preparation, self.keys, view, kernel.env.reactor, self.asks_for_keys
@@ -45,6 +43,7 @@ class AccessControl:
             config.cluster.admin_token,
             config.cluster.metrics_token,
             requires_tls=bool(preparation.certificate_secrets),
+            trusts_network=not config.tls.required,
         )
         gate = AccessGate(
             credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator

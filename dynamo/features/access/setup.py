@@ -3,8 +3,10 @@
 Each node that asks clients for keys looks after them when it has joined:
 
 - The first key of the cluster exists. The node that made it stores it in its folder of secrets.
-- All members accept the admin token that the first node made (`dynamo.config.first_start`). If
-  the cluster has none, the first node that needs it makes it.
+  With a key in the section `bootstrap`, the cluster needs none.
+- All members accept the admin token in the file `secrets/admin`, unless it was replaced. The first
+  node makes this file (`dynamo.config.first_start`), and an operator may write it at any time. If
+  the cluster has no token, the first node that needs one makes it.
 - The secrets of all keys are encrypted under the cluster's present secret.
 
 The log shows these secrets only if nobody else can read it. Otherwise it names their files.
@@ -16,17 +18,16 @@ from shlex import quote
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.config.commands import credential, curl, invitation, login
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import DynamoError
-from dynamo.features.access.keys import AccessKeys, NewKey
+from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey
 from dynamo.kernel.membership.membership import Membership
 from dynamo.log import is_private, make_logger
+from dynamo.runtime.repeater import Repeater
 
 SOON_S = 0.5
 """Seconds from one try to the next until everything is done."""
@@ -36,6 +37,9 @@ LATER_S = 60.0
 
 SPARE_AFTER_S = 2.0
 """Seconds for which a node that has joined waits for the admin token of a first node."""
+
+FILE_S = 1.0
+"""Seconds between two looks at the file with the admin token."""
 
 FIRST_KEY = "first_key"
 
@@ -62,40 +66,71 @@ class AccessSetup:
     _shown_key: str = ""
     """The id of the key that this node has shown as the first one, "" if it has shown none."""
 
+    _token: str = attrs.field(init=False, repr=False)
+    """The admin token from the folder of secrets, while this node still has to look after it."""
+
+    _seen_token: object = attrs.field(init=False, repr=False)
+    """The content of that file, as this process has last read or written it."""
+
     _joined_at: float | None = None
-    _timer: IDelayedCall | None = None
-    _stopped: bool = False
+    _looks: Repeater = attrs.field(init=False)
+    _file_looks: Repeater = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._token = self._seen_token = self.preparation.shared_admin_token
+        self._looks = Repeater(self.clock, self._look)
+        self._file_looks = Repeater(self.clock, self._look_at_file)
 
     def start(self) -> None:
         """Begin, if there can be anything to do."""
         if self.asks_for_keys or self.preparation.config.cluster.secrets:
-            self._timer = self.clock.callLater(SOON_S, self._look)
+            self._looks.wake(SOON_S)
+        if self.asks_for_keys and self.preparation.folder is not None:
+            self._file_looks.wake(FILE_S)
 
     def stop(self) -> None:
         """Stop."""
-        self._stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._looks.stop()
+        self._file_looks.stop()
 
-    def _look(self) -> None:
-        Deferred.fromCoroutine(self._try()).addErrback(
-            lambda failure: log.failure("The set-up of access keys failed", failure=failure)
-        )
-
-    async def _try(self) -> None:
-        is_done = False
+    async def _look(self) -> float:
         try:
-            if self.view.joined:
-                is_done = await self._set_up()
+            return LATER_S if self.view.joined and await self._set_up() else SOON_S
         except DynamoError as error:
             # Too few members may be up. Clients with keys are served anyway.
             log.debug("Access keys are not set up yet: {why}", why=error)
-        if not self._stopped:
-            self._timer = self.clock.callLater(LATER_S if is_done else SOON_S, self._look)
+            return SOON_S
+
+    async def _look_at_file(self) -> float:
+        """Take up an admin token that an operator has written."""
+        assert self.preparation.folder is not None
+        try:
+            token = self.preparation.folder.read("admin")
+        except ConfigError as error:
+            if self._seen_token != error.problem:
+                log.warn("The admin token stays as it is: {why}", why=error.problem)
+            self._seen_token = error.problem
+            return FILE_S
+        if isinstance(token, str) and token != self._seen_token:
+            self._token = self._seen_token = token
+            self._looks.wake()
+        return FILE_S
+
+    async def _use_own_token(self) -> None:
+        """Give the cluster the token in the file, or delete the file if its token was replaced."""
+        token, folder = self._token, self.preparation.folder
+        try:
+            await self.keys.set_admin_token(token)
+        except FormerToken:
+            if self._token == token:
+                self._token = ""
+            if folder is not None and folder.read("admin") == token:
+                folder.delete("admin")
+                log.info("The admin token in secrets/admin was replaced, so this file is deleted.")
 
     async def _set_up(self) -> bool:
         """Do what is missing. Return False if this node should soon look again."""
-        keys, token = self.keys, self.preparation.shared_admin_token
+        keys = self.keys
         await keys.rewrap()
         if not self.asks_for_keys:
             return True
@@ -103,13 +138,13 @@ class AccessSetup:
             self._joined_at = self.clock.seconds()
         lacks_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
         is_early = self.clock.seconds() < self._joined_at + SPARE_AFTER_S
-        if token and not keys.is_admin_token(token):
-            await keys.set_admin_token(token)
+        if self._token and not keys.is_admin_token(self._token):
+            await self._use_own_token()
         elif self._offers_token or (lacks_token and not is_early):
             await self._use_spare_token()
         if self._gave_token and not keys.is_admin_token(self.preparation.spare_admin_token):
             self._withdraw_token()
-        if keys.lacks_first:
+        if keys.lacks_first and not self.preparation.config.bootstrap.key_id:
             made = await keys.make_first()
             if made is not None:
                 tell_first_key(self.preparation, made)
@@ -131,6 +166,7 @@ class AccessSetup:
         token = self.preparation.spare_admin_token
         folder = SecretFolder(self.preparation.config.node.data_dir)
         folder.write("admin", f"{token}\n")
+        self._seen_token = token
         self._offers_token = True  # If this try fails, the next one must still end it.
         await self.keys.make_admin_token(token)
         self._offers_token = False
@@ -144,11 +180,13 @@ class AccessSetup:
     def _withdraw_token(self) -> None:
         """Delete the admin token that this node gave, because the cluster has another one now."""
         self._gave_token = False
-        SecretFolder(self.preparation.config.node.data_dir).delete("admin")
-        log.warn(
-            "The admin token that this node has shown is no longer valid, because another node has "
-            "given the cluster one too. That node has it in secrets/admin or in its configuration."
-        )
+        if self._seen_token == self.preparation.spare_admin_token:
+            SecretFolder(self.preparation.config.node.data_dir).delete("admin")
+            log.warn(
+                "The admin token that this node has shown is no longer valid, because another node "
+                "has given the cluster one too, or an operator has. Such a node has it in "
+                "secrets/admin or in its configuration."
+            )
 
 
 def tell_cluster(preparation: Preparation) -> None:

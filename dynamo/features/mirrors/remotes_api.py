@@ -11,6 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import NoSuchBucket, Refused
+from dynamo.features.deliveries.rules.names import name_target
 from dynamo.features.mirrors.rules.configuration import (
     Remote,
     bad_mirror,
@@ -113,8 +114,21 @@ class RemotesApi:
     )
     async def put_remote(self, request: Request, name: str) -> Answer:
         """Allow a store for mirrors, or change a remote."""
-        wanted, mirrors = await read_json(request, _NewRemote, BODY_BYTES_MAX), self.mirrors
-        known = mirrors.remotes.all().get(check_remote_name(name))
+        wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
+        return await self._store(check_remote_name(name), wanted)
+
+    @app.route("/v1/remotes", methods=["POST"])
+    @describe(
+        "Mirrors", body=_NewRemote, answers={200: RemoteJson}, errors=(NoSuchBucket, REMOTE_FAILED)
+    )
+    async def post_remote(self, request: Request) -> Answer:
+        """Allow a store under a name that follows from `url` and `only_for`."""
+        wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
+        return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
+
+    async def _store(self, name: str, wanted: _NewRemote) -> Answer:
+        mirrors = self.mirrors
+        known = mirrors.remotes.all().get(name)
         remote = await self._make_remote(wanted, known)
         if wanted.only_for is not None:
             bucket, _, there = wanted.only_for.partition("/")

@@ -40,6 +40,9 @@ class SealingKeys:
     random_bytes: Callable[[int], bytes]
     """Returns random bytes of the operating system. Those of a simulation could be guessed."""
 
+    former_secrets: Sequence[str] = ()
+    """The secrets that the cluster has given up. A key under one of them is still not lost."""
+
     _known: dict[bytes, bytes] = attrs.field(factory=dict)
     """The keys as they are used, by the form in which they are stored."""
 
@@ -91,7 +94,7 @@ class SealingKeys:
         """Encrypt the keys under the cluster's present secret, if an older one was used."""
         is_changed = False
         for name, stored in sorted(self._stored.items()):
-            found = unwrap(stored, self.cluster_secrets)
+            found = unwrap(stored, [*self.cluster_secrets, *self.former_secrets])
             if found is not None and found[1] != self._present_secret():
                 content = BucketProperties(entry=self._wrap(found[0]))
                 await self.buckets.make(name, content, change=True)
@@ -106,7 +109,7 @@ class SealingKeys:
         """Return the key in an entry. Raise `NotReady` if this node cannot decrypt it."""
         key = self._known.get(stored)
         if key is None:
-            found = unwrap(stored, self.cluster_secrets)
+            found = unwrap(stored, [*self.cluster_secrets, *self.former_secrets])
             if found is None:
                 raise NotReady(
                     "This node cannot decrypt access keys and files, because it lacks the "

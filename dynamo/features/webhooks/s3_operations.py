@@ -26,10 +26,12 @@ from dynamo.features.s3.xml import (
     require_only,
     xml_answer,
 )
+from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.notification import (
     EVENTS,
     EXPIRIES,
     MADE_BY,
+    RULES_MAX,
     UPLOADED,
     EventRule,
     Notification,
@@ -41,7 +43,6 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
 
-RULES_MAX = 100
 ID_CHARS_MAX = 255
 _BYTES_MAX = 256 * 1024
 _ROOT = "NotificationConfiguration"
@@ -61,8 +62,7 @@ _NEVER_SENT = re.compile(
 class Notifications:
     """The operations of `?notification`, and the `EventHooks` of S3."""
 
-    webhooks: Collection[str]
-    """The names of the webhooks in this node's configuration."""
+    webhooks: WebhookRegistry
     feed: Feed
 
     @property
@@ -92,7 +92,10 @@ class Notifications:
         position = ""
         if rules:
             used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
-            _require_webhooks(rules, {*self.webhooks, *used})
+            known = (
+                n for n in self.webhooks.all() if self.webhooks.is_allowed(n, call.known_bucket)
+            )
+            _require_webhooks(rules, {*known, *used})
             position = (await self.feed.read(call.bucket, None)).next
         start = WebhookStart(store.new_id()[:8], position, store.coordinator.wall_ms())
 
@@ -115,8 +118,8 @@ def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
     for rule in rules:
         if rule.target not in known:
             raise invalid_argument(
-                f"This node has no webhook named {rule.target!r}. An operator has to put it under "
-                "events.webhooks in the configuration of the nodes, and to restart them."
+                f"This node has no webhook named {rule.target!r} that this bucket may use. An "
+                "operator makes one with `dynamo webhook allow NAME URL`."
             )
 
 

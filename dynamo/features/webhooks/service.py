@@ -6,9 +6,11 @@ import hmac
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from hashlib import blake2b
 from math import inf
 
 import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.web.http import stringToDatetime
@@ -20,6 +22,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, Ticket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification
 from dynamo.features.webhooks.rules.problems import webhook_problems
@@ -34,26 +37,49 @@ _OVERLOADED = frozenset((429, 503, 504))
 
 
 class Webhooks:
-    """The webhooks in this node's configuration. This is a `TargetKind`."""
+    """The webhooks that this node knows. This is a `TargetKind`."""
 
     kind: Kind = "webhook"
 
     def __init__(
-        self, allowed: Mapping[str, Webhook], http: HttpClients, wall_ms: Callable[[], int]
+        self, registry: WebhookRegistry, http: HttpClients, wall_ms: Callable[[], int]
     ) -> None:
-        self.at_once = {name: each.requests_at_once for name, each in allowed.items()}
-        self._receivers = {name: WebhookClient(w, http, wall_ms) for name, w in allowed.items()}
+        self.registry, self._http, self._wall_ms = registry, http, wall_ms
+        self._receivers: dict[str, WebhookClient] = {}
+
+    @property
+    def at_once(self) -> Mapping[str, int]:
+        return {name: each.webhook.requests_at_once for name, each in self.registry.all().items()}
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
-        text = bucket.properties.document(NOTIFICATION)
-        return Notification.decode(text).list_deliveries() if text else ()
+        notification = Notification.decode(bucket.properties.document(NOTIFICATION))
+        for delivery in notification.list_deliveries():
+            allowed = self.registry.all().get(delivery.target)
+            if allowed is None:
+                yield delivery
+            elif not allowed.is_for(bucket):
+                yield replace(delivery, target=f"{delivery.target} (not allowed)")
+            else:
+                # With another URL or token, a new sender takes over.
+                digest = blake2b(msgspec.json.encode(allowed.webhook), digest_size=8).hexdigest()
+                yield replace(delivery, rules=f"{digest} {delivery.rules}")
 
     def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
         return webhook_problems(deliveries, now)
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> WebhookSender:
+        known = self.registry.all()
+        self._receivers = {
+            name: receiver
+            for name, receiver in self._receivers.items()
+            if name in known and known[name].webhook == receiver.webhook
+        }
+        if delivery.target not in self._receivers:
+            webhook = known[delivery.target].webhook
+            self._receivers[delivery.target] = WebhookClient(webhook, self._http, self._wall_ms)
         receiver = self._receivers[delivery.target]
-        rules = msgspec.json.decode(delivery.rules, type=list[EventRule])
+        text = delivery.rules[delivery.rules.index("[") :]
+        rules = msgspec.json.decode(text, type=list[EventRule])
         return WebhookSender(receiver, EventWriter(bucket, rules, receiver.uploads))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
@@ -16,7 +16,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.peers.member_tls import member_certificate
+from dynamo.kernel.peers.member_tls import MemberTls, member_certificate
 from dynamo.kernel.peers.treq_client import PeerClient, peer_client
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
@@ -52,6 +52,8 @@ class ClusterParts:
         cluster = settings.cluster
         opens = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
         self.signer = Signer(cluster.secrets, **opens)
+        nonce = partial(env.random_bytes, NONCE_BYTES)
+        self._codec = GossipCodec(cluster.name, cluster.secrets, nonce, **opens)
         serial = partial(env.rng.randrange, 2, 2**64)
         self.tls = member_certificate(settings, serial, env.reactor.seconds, on_new_authorities)
         http, self.peer_agent = peer_client(env.reactor, self.tls)
@@ -73,6 +75,13 @@ class ClusterParts:
         self.agreed_clock = AgreedClock(self.view.peers, env.reactor, env.wall_clock)
         notice_copy(storage.engine, settings.node.data_dir, env.rng)
         self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
+
+    def use_secrets(self, secrets: Sequence[str]) -> None:
+        """Talk to members with the first of these secrets from now on, and accept all."""
+        self.signer.use_secrets(secrets)
+        self._codec.use_secrets(secrets)
+        if isinstance(self.tls, MemberTls):
+            self.tls.use_secrets(secrets)
 
     def _build_identity(self, seams: Seams) -> NodeIdentity:
         settings, env, storage = self._settings, self._env, self._storage
@@ -109,13 +118,11 @@ class ClusterParts:
             remembered=storage.node_state.remembered,
             secret=not cluster.accepts_open,
         )
-        nonce = partial(env.random_bytes, NONCE_BYTES)
-        opens = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
         return Membership(
             identity=self.identity,
             client=self.client,
             swim=swim,
-            codec=GossipCodec(cluster.name, cluster.secrets, nonce, **opens),
+            codec=self._codec,
             pauses=env.pauses,
             timeout=max(timings.probe_deadline, PEER_TIMEOUT_S),
             rng=env.dice(),

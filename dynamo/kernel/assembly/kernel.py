@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from twisted.internet.defer import maybeDeferred
@@ -88,6 +88,14 @@ class Kernel:
         await storage.committer.close()
         cluster.peer_agent.close()
         await storage.disk.stop()
+
+    def use_secrets(self, secrets: Sequence[str]) -> None:
+        """Use the first of these secrets from now on, and accept all. The node runs with a secret.
+
+        All members prove themselves again. Requests that are under way end first.
+        """
+        self.cluster.use_secrets(secrets)
+        self._trust_anew()
 
     # The calls from a layer to one that is built after it.
 

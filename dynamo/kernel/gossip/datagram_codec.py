@@ -109,12 +109,16 @@ class GossipCodec:
         assert nonce is not None or not secrets, "sealing needs a source of nonces"
         self._name = cluster.encode()
         self._cluster = hashlib.blake2b(self._name, digest_size=CLUSTER_BYTES).digest()
-        self._ciphers = [ChaCha20Poly1305(key_of(secret)) for secret in secrets]
+        self.use_secrets(secrets)
         self._nonce = nonce
         self._seals = bool(secrets) and not sends_open
         self._accepts_open = accepts_open or not secrets
         # The cipher authenticates these bytes, although the name is not sent.
         self._sealed_as = bytes([VERSION | SEALED]) + self._name
+
+    def use_secrets(self, secrets: Sequence[str]) -> None:
+        """Encrypt with the first of these secrets from now on, and accept all."""
+        self._ciphers = [ChaCha20Poly1305(key_of(secret)) for secret in secrets]
 
     def encode(self, message: Message) -> bytes:
         """Return the message as a datagram of at most `DATAGRAM_BYTES_MAX` bytes."""

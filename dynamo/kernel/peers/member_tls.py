@@ -192,8 +192,13 @@ class MemberTls:
     def __init__(
         self, secrets: Sequence[str], cluster: str, name: str, serial: Callable[[], int]
     ) -> None:
-        trusted = b"".join(authority(secret, cluster) for secret in secrets)
-        shown = certify(secrets[0], cluster, name, serial())
+        self._cluster, self._name, self._serial = cluster, name, serial
+        self.use_secrets(secrets)
+
+    def use_secrets(self, secrets: Sequence[str]) -> None:
+        """Show new connections a certificate of the first secret, and trust those of all."""
+        trusted = b"".join(authority(secret, self._cluster) for secret in secrets)
+        shown = certify(secrets[0], self._cluster, self._name, self._serial())
         self._context = member_context(shown, trusted)
 
     def getContext(self) -> SSL.Context:

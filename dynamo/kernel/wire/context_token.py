@@ -74,8 +74,12 @@ class ContextTokens:
     """
 
     def __init__(self, secrets: Sequence[str | None], view: LayoutHolder) -> None:
-        self._own = [None if secret is None else signing_key(secret.encode()) for secret in secrets]
+        self.use_secrets(secrets)
         self._holder = view
+
+    def use_secrets(self, secrets: Sequence[str | None]) -> None:
+        """Sign with the first of these secrets from now on, and accept all."""
+        self._own = [None if secret is None else signing_key(secret.encode()) for secret in secrets]
 
     def layout_keys(self) -> list[bytes]:
         """Return the keys that count without a secret."""

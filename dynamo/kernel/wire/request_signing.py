@@ -42,6 +42,10 @@ class Signer:
         """`sends_open` and `accepts_open` are for a cluster that is being given a secret."""
         self.signs = bool(secrets) and not sends_open
         self._accepts_open = accepts_open
+        self.use_secrets(secrets)
+
+    def use_secrets(self, secrets: Sequence[str]) -> None:
+        """Sign with the first of these secrets from now on, and accept all."""
         self._keys = [hashlib.blake2b(secret.encode()).digest()[:64] for secret in secrets]
 
     @property

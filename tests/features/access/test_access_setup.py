@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from twisted.logger import LogEvent, formatEvent
 
+from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.access.keys import token_digest
 from dynamo.features.access.rules.entries import FIRST
 from dynamo.features.access.setup import LATER_S, AccessSetup
@@ -131,3 +132,31 @@ def test_a_node_says_if_another_key_than_the_one_that_it_has_shown_is_the_first(
     told, corrected = lines
     assert shown.properties.entry.decode() in told
     assert "The first access key of the cluster is DKOTHER" in corrected
+
+
+def give_folder(cluster: TestCluster, name: str, folder: Path) -> Path:
+    """Let a node run with a folder of secrets. Return its file for the admin token."""
+    before = cluster.nodes[name].access_setup
+    before.stop()
+    place = SecretFolder(folder / name)
+    token = str(place.read("admin") or "")
+    preparation = attrs.evolve(before.preparation, folder=place, shared_admin_token=token)
+    AccessSetup(preparation, before.keys, before.view, before.clock, asks_for_keys=True).start()
+    place.where.mkdir(parents=True, exist_ok=True)
+    return place.where / "admin"
+
+
+def test_a_token_from_any_node_counts_at_once_and_the_first_node_never_undoes_that(
+    tmp_path: Path,
+) -> None:
+    cluster = S3Cluster(2, access="keys").cluster
+    first, other = (give_folder(cluster, name, tmp_path) for name in ("n1", "n2"))
+    keys = cluster.nodes["n1"].access_setup.keys
+    for file, text in ((first, "the token of the first node"), (other, "a token written by hand")):
+        file.write_text(text)
+        cluster.pass_time(2)
+        assert keys.is_admin_token(text)
+    give_folder(cluster, "n1", tmp_path)  # It starts again, with its file.
+    other.write_text("short")
+    cluster.pass_time(2)
+    assert (keys.is_admin_token("a token written by hand"), first.exists()) == (True, False)

@@ -20,7 +20,7 @@ from typing import Literal, get_args
 import msgspec
 
 from dynamo.kernel.model.bucket import ENTRY_MARK
-from dynamo.kernel.model.formats.entries import KEY_MARK, RIGHT_MARK
+from dynamo.kernel.model.formats.entries import ADMIN, KEY_MARK, RIGHT_MARK
 
 RightName = Literal["read", "write", "owner"]
 """`read` is to get and list files, `write` is to store and delete them. `owner` is both, and also
@@ -29,6 +29,7 @@ to change the bucket's properties and rights, and to delete the bucket."""
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
 FIRST = ENTRY_MARK + "first"
+FORMER_ADMIN = ADMIN + "/former/"
 
 ALL_BUCKETS = b""
 """Stands for the id of a bucket in a right that covers all of them, also those that come later."""

@@ -20,6 +20,7 @@ from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.features.access.verbs.key_import import import_keys
 from dynamo.text.keys import join_key
 from dynamo.text.moments import read_deadline
 from dynamo.text.phrases import moment, names, printable, span
@@ -68,6 +69,9 @@ def command() -> None:
     """Make, rotate and revoke access keys, and give them rights."""
 
 
+command.add_command(import_keys)
+
+
 def _read_end(text: str, now: float) -> str:
     """Return the end of a key as in RFC 3339."""
     try:
@@ -101,14 +105,7 @@ def make(
     """Make a key and print it. NAME is for people."""
     end = None if expires is None else _read_end(expires, session.timing.wall())
     client, wanted = session.client(), list(_read_rights(rights))
-    for place, _ in wanted:
-        if place.bucket != ALL:
-            client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
-    if name and any(key["name"] == name and key["id"] != key_id for key in _list(client)):
-        raise Failure(
-            f"A key named {printable(name)} exists. Choose another name, or give that key a new "
-            "secret with `dynamo key rotate`."
-        )
+    _check_new(client, name, key_id, [place for place, _ in wanted])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
     body |= {field: value for field, value in more.items() if value is not None}
@@ -140,6 +137,18 @@ def make(
             "It has no rights yet. This lets it store files:  "
             f"dynamo key allow {word} --write BUCKET",
             err=True,
+        )
+
+
+def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[StoredPath]) -> None:
+    """Raise `Failure` if a bucket is missing, or another key has this name."""
+    for place in places:
+        if place.bucket != ALL:
+            client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
+    if name and any(key["name"] == name and key["id"] != key_id for key in _list(client)):
+        raise Failure(
+            f"A key named {printable(name)} exists. Choose another name, or give that key a new "
+            "secret with `dynamo key rotate`."
         )
 
 
@@ -220,7 +229,7 @@ def disallow(session: Session, key: str, place: str) -> None:
     # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
     now = _find(client, key_id)
     left = [right for right in now["rights"] if right["bucket"] == where.bucket]
-    if rights := ", ".join(rights_as_text({**now, "rights": left, "create_buckets": False})):
+    if rights := ", ".join(_rights_as_text({**now, "rights": left, "create_buckets": False})):
         click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
 
 
@@ -263,14 +272,14 @@ def listed(session: Session) -> None:
             key["name"],
             key["id"],
             "never" if key["expires"] is None else moment(key["expires"], now),
-            ", ".join(rights_as_text(key)) or "none",
+            ", ".join(_rights_as_text(key)) or "none",
         )
         for key in keys
     ]
     print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
 
 
-def rights_as_text(key: Json) -> Iterable[str]:
+def _rights_as_text(key: Json) -> Iterable[str]:
     """Yield a few words for each thing that a key may do."""
     for right in key.get("in_all_buckets", ()):
         yield f"{right['right']} {ALL}/{right['prefix'] or ''}"

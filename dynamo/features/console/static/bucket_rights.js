@@ -31,7 +31,7 @@ export function showRights(bucket) {
     content: () => html`
       ${state.error ? html`<p class="notice bad" role="alert">${state.error}</p>` : nothing}
       ${state.told ? list(state, take) : html`<p class="dim">Asking the node…</p>`}
-      <label>Allow this key <input name="key" list="known-keys" autocomplete="off" placeholder="DK…"></label>
+      <label>Allow this key <input name="key" list="known-keys" autocomplete="off" placeholder="its id"></label>
       <datalist id="known-keys">${[...state.names].map(([id, name]) => html`<option value=${id}>${name}</option>`)}</datalist>
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
       <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>`,
@@ -52,6 +52,7 @@ function list({told, names}, take) {
     ${told.owner ? html`<li><span>${name(told.owner)} made the bucket and owns it</span></li>` : nothing}
     ${rights.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}</span>
       <button type="button" class="quiet" aria-label="Take this right away from ${names.get(found.key) || found.key}" @click=${() => take(found)}>✕</button></li>`)}
-    ${told.owner || rights.length ? nothing : html`<li class="dim">No key has a right in it yet.</li>`}
+    ${told.in_all_buckets.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}, as in all buckets</span></li>`)}
+    ${told.owner || rights.length || told.in_all_buckets.length ? nothing : html`<li class="dim">No key has a right in it yet.</li>`}
   </ul>`;
 }

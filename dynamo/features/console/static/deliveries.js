@@ -59,10 +59,15 @@ export function deliveriesCard() {
   </section>`;
 }
 
-/** Return the list of where one bucket is sent, or null if it is sent nowhere. */
-export function deliveriesOf(bucket) {
-  const all = follow(`${pathOf(bucket)}/deliveries`);
-  return all.length ? list(all) : null;
+/** Return the list of one bucket's deliveries of a kind, or nothing if it has none. */
+export function deliveriesOf(bucket, kind) {
+  const all = follow(`${pathOf(bucket)}/deliveries`).filter(each => each.kind === kind);
+  return all.length ? list(all) : nothing;
+}
+
+/** Ask the node at the next drawing, because somebody may have added or ended a delivery. */
+export function askAgain() {
+  known = {...known, isDue: true};
 }
 
 const list = deliveries => html`<ul class="deliveries">${deliveries.map(item)}</ul>

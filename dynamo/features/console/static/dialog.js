@@ -38,6 +38,7 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
       Object.assign(state, {error: error.message, isBusy: false});
       draw();
       if (!dialog.open) open(); // Somebody has closed it meanwhile, and would never hear of the error.
+      dialog.querySelector(".buttons").scrollIntoView({block: "nearest"}); // A long form would hide it.
     }
   };
   const template = () => html`<form @input=${input} @submit=${submit}>

@@ -1,19 +1,22 @@
-// Making and revoking access keys.
+// Making, rotating and revoking access keys.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
 import {clientLines} from "./client_lines.js";
 import {copyButton} from "./copy_button.js";
 import {openDialog} from "./dialog.js";
+import {readable} from "./file_names.js";
 import {names} from "./format.js";
+import {logIn, session} from "./session.js";
 
 const DAY_MS = 86400000;
 const ENDS = [["", "never"], ["1", "tomorrow"], ["30", "in 30 days"], ["90", "in 90 days"], ["365", "in a year"]];
+const OVERLAPS = [["0", "at once"], ["3600", "in an hour"], ["86400", "in a day"]];
 const MAY = [["read write", "read and write"], ["read", "only read"], ["write", "only write"], ["owner", "own the bucket"]];
 
 const options = list => list.map(([value, text]) => html`<option value=${value}>${text}</option>`);
 
 /** Ask for the name and the rights of a new key, make it, and show its secret. */
-export function makeKey(buckets, changed) {
+export function makeKey(buckets, keys, changed) {
   openDialog({
     title: "New key",
     button: "Make the key",
@@ -23,13 +26,17 @@ export function makeKey(buckets, changed) {
       ${buckets.length ? html`<label>Bucket <select name="bucket"><option value="">none yet</option>${buckets.map(name => html`<option>${name}</option>`)}</select></label>` : nothing}
       ${fields.bucket ? html`<label>It may <select name="may">${options(MAY)}</select></label>` : nothing}
       <label class="check"><input type="checkbox" name="makes" ?checked=${!buckets.length}> It may make buckets, and owns them</label>
-      <label>It ends <select name="ends">${options(ENDS)}</select></label>`,
-    act: async ({name, bucket, may = "read write", makes, ends}) => {
+      <label>It ends <select name="ends">${options(ENDS)}</select></label>
+      <details><summary>Choose its id and secret</summary>
+        <label>Id <input name="key_id" autocomplete="off" spellcheck="false" placeholder="random"></label>
+        <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label></details>`,
+    act: async ({name, bucket, may = "read write", makes, ends, key_id: id, secret}) => {
+      if (keys.some(key => key.name === name.trim())) throw new Error("A key has this name already. Choose another one.");
       const expires = ends ? new Date(Date.now() + ends * DAY_MS).toISOString() : null;
-      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes)});
+      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), id: id.trim() || null, secret: secret || null});
       let error = "";
       try {
-        for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${key.id}`, {right}, "PUT");
+        for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`, {right}, "PUT");
       } catch (failed) {
         error = `The key is there, but it has no right in ${bucket}: ${failed.message}`;
       }
@@ -48,8 +55,24 @@ function showSecret(key, bucket, error) {
     isWide: true,
     content: () => html`${error ? html`<p class="notice bad" role="alert">${error}</p>` : nothing}
       ${line("Key", key.id)}${line("Secret", key.secret)}
-      <p class="notice">Copy the secret now. Nobody can see it again, and a lost one means a new key.</p>
+      <p class="notice">Copy the secret now. Nobody can see it again, and a lost one has to be replaced.</p>
       ${lines()}`,
+  });
+}
+
+/** Ask, give a key a new secret, and show it. */
+export function askToRotate(key) {
+  openDialog({
+    title: html`A new secret for <bdi>${readable(key.name || key.id)}</bdi>?`,
+    button: "Make the secret",
+    isDangerous: true,
+    content: () => html`<p>The key keeps its id, its rights and its buckets.</p>
+      <label>The old secret and its links end <select name="overlap" autofocus>${options(OVERLAPS)}</select></label>`,
+    act: async ({overlap}) => {
+      const made = await post(`v1/keys/${encodeURIComponent(key.id)}/rotate`, {overlap: Number(overlap)});
+      if (session.key?.id === key.id) await logIn({key: `${key.id}.${made.secret}`});
+      showSecret(made, made.rights[0]?.bucket, "");
+    },
   });
 }
 

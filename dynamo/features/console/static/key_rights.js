@@ -14,9 +14,9 @@ const state = {begin: "", error: "", isBusy: false};
 
 /** Return the rights of a key. `changed()` is called after each change, and reads the keys again. */
 export function keyRights(key, buckets, changed) {
-  const given = key.rights.filter(({prefix}) => prefix);
+  const given = rightsOf(key).filter(({prefix}) => prefix);
   const found = buckets.filter(name => name.includes(state.begin));
-  const places = [...found.slice(0, SHOWN).map(bucket => ({bucket, prefix: null})), ...foldersOf(given)];
+  const places = [...[null, ...found.slice(0, SHOWN)].map(bucket => ({bucket, prefix: null})), ...foldersOf(given)];
   const find = event => {
     state.begin = event.target.value;
     redraw();
@@ -30,21 +30,25 @@ export function keyRights(key, buckets, changed) {
     ${buckets.length ? folderForm(key, buckets, changed) : html`<p class="dim">There are no buckets yet.</p>`}`;
 }
 
+/** Return all rights of a key. Those in all buckets have the bucket null. */
+const rightsOf = key => [...key.in_all_buckets.map(each => ({...each, bucket: null})), ...key.rights];
+
 /** Return each place once that a right with a prefix is about. */
 function foldersOf(rights) {
   return [...new Map(rights.map(({bucket, prefix}) => [JSON.stringify([bucket, prefix]), {bucket, prefix}])).values()];
 }
 
 function row(key, {bucket, prefix}, changed) {
-  const held = key.rights.filter(found => found.bucket === bucket && found.prefix === prefix).map(({right}) => right);
-  const place = readable(`${bucket}${prefix ? `/${prefix}` : ""}`);
+  const heldIn = (name, begin) => rightsOf(key).filter(found => found.bucket === name && found.prefix === begin).map(({right}) => right);
+  const [held, everywhere] = [heldIn(bucket, prefix), bucket === null ? [] : heldIn(null, null)];
+  const place = readable(`${bucket ?? "all buckets"}${prefix ? `/${prefix}` : ""}`);
   const box = right => {
-    const isImplied = right !== "owner" && held.includes("owner");
+    const isImplied = (right !== "owner" && held.includes("owner")) || everywhere.includes(right) || everywhere.includes("owner");
     return html`<td>${right === "owner" && prefix ? nothing : html`<input type="checkbox" aria-label="${WORDS[right]} ${place}"
       .checked=${isImplied || held.includes(right)} ?disabled=${isImplied || state.isBusy}
       @change=${event => change(key, {bucket, right, prefix}, event.target.checked, changed)}>`}</td>`;
   };
-  return html`<tr><th scope="row"><bdi>${place}</bdi></th>${RIGHTS.map(box)}</tr>`;
+  return html`<tr><th scope="row">${bucket === null ? html`<i>${place}</i>` : html`<bdi>${place}</bdi>`}</th>${RIGHTS.map(box)}</tr>`;
 }
 
 /** Return a form that gives a right for the files of one folder only. */
@@ -65,7 +69,8 @@ function folderForm(key, buckets, changed) {
 async function change(key, {bucket, right, prefix}, isGiven, changed) {
   Object.assign(state, {error: "", isBusy: true});
   redraw();
-  const path = `${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`;
+  const id = encodeURIComponent(key.id);
+  const path = bucket === null ? `v1/keys/${id}/rights` : `${pathOf(bucket)}/keys/${id}`;
   try {
     if (isGiven) await post(path, {right, prefix: prefix || null}, "PUT");
     else await send("DELETE", `${path}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);

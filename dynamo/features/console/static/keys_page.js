@@ -3,7 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
 import {day, names} from "./format.js";
-import {askToRevoke, makeKey} from "./key_dialogs.js";
+import {askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
 import {keyRights} from "./key_rights.js";
 
 export const title = "Keys";
@@ -38,7 +38,7 @@ async function read() {
 export function show([open]) {
   const {keys, error, told} = known;
   const chosen = keys?.find(key => key.id === open);
-  return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${() => makeKey(known.buckets, read)}>New key</button></div>
+  return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${() => makeKey(known.buckets, known.keys, read)}>New key</button></div>
     ${error ? html`<p class="card notice bad" role="alert">${error}</p>` : nothing}
     <p class="card notice well" role="status" ?hidden=${!told}>${told}</p>
     ${keys || error ? nothing : html`<p class="card empty late dim" role="status">Loading the keys…</p>`}
@@ -64,9 +64,9 @@ const isOver = ({expires}) => expires !== null && Date.parse(expires) < Date.now
 const ends = key => (key.expires === null ? "never" : isOver(key) ? `ended ${day(key.expires)}` : day(key.expires));
 
 /** Return what a key may do, in a few words. */
-function sumUp({rights, create_buckets: makes}) {
+function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes}) {
   const held = new Map();
-  for (const {bucket, prefix, right} of rights) {
+  for (const {bucket, prefix, right} of [...everywhere.map(each => ({...each, bucket: "all buckets"})), ...rights]) {
     const place = prefix ? `${bucket}/${prefix}` : bucket;
     held.set(place, [...(held.get(place) ?? []), right]);
   }
@@ -92,6 +92,6 @@ function details(key) {
       <div><dt>Makes buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : "no"}</dd></div>
       <div><dt>Ends</dt><dd>${ends(key)}</dd></div></dl>
     ${keyRights(key, known.buckets ?? [], read)}
-    <div class="links"><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>
+    <div class="links"><button @click=${() => askToRotate(key)}>New secret…</button><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>
   </section>`;
 }

@@ -128,14 +128,16 @@ export const mayMakeBuckets = () => seesCluster() || (session.key?.create_bucket
  */
 export function may(right, bucket, name = "") {
   if (session.client !== "key") return session.client === "everybody" || (right === "read" && session.client === "nobody");
-  const rights = session.key.rights.filter(found => found.bucket === bucket);
+  const rights = rightsIn(bucket);
   return !rights.length || rights.some(found => [right, "owner"].includes(found.right) && name.startsWith(found.prefix ?? ""));
 }
 
 /** Return true if the visitor may change a bucket's properties and rights. */
 export function owns(bucket) {
-  return seesCluster() || (session.key?.rights.some(found => found.bucket === bucket && found.right === "owner") ?? false);
+  return seesCluster() || rightsIn(bucket).some(found => found.right === "owner");
 }
+
+const rightsIn = bucket => (session.key ? [...session.key.in_all_buckets, ...session.key.rights.filter(found => found.bucket === bucket)] : []);
 
 // A key may be revoked or end while the page is open.
 onRefusal(error => {

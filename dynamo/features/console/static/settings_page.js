@@ -2,13 +2,14 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
 import {s3Address} from "./client_lines.js";
-import {deliveriesOf} from "./deliveries.js";
+import {askAgain, deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, days, names, size} from "./format.js";
 import {session} from "./session.js";
 import * as change from "./settings_dialogs.js";
+import {addMirror, addWebhook, removeMirror, removeWebhook} from "./target_dialogs.js";
 
 export const title = "Settings";
 
@@ -22,8 +23,12 @@ export function leave() {
 async function read() {
   const mine = known;
   try {
-    const [properties, settings] = await Promise.all([get(pathOf(mine.name)), get(`${pathOf(mine.name)}/settings`)]);
-    Object.assign(mine, {bucket: {...properties, ...settings}, error: ""});
+    const path = pathOf(mine.name);
+    // A policy may deny the owner the webhooks. The other settings are still shown.
+    const [properties, settings, webhooks, {mirrors}] = await Promise.all([
+      get(path), get(`${path}/settings`), get(`${path}/webhooks`).catch(() => null), get("v1/mirrors")]);
+    Object.assign(mine, {bucket: {...properties, ...settings, webhooks, mirrors: mirrors.filter(({bucket}) => bucket === mine.name)}, error: ""});
+    askAgain();
   } catch (error) {
     mine.error = error.message;
   }
@@ -42,7 +47,7 @@ export function show([name = ""]) {
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, deliveries].map(part => part(bucket))}</div>`
+    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, webhooks, mirrors].map(part => part(bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
 }
@@ -58,8 +63,8 @@ function setting({name, term, state, isOn, button = "Change…", open}, text) {
 
 const explained = text => html`<p class="dim">${text}</p>`;
 
-const rule = (text, label, remove) => html`<li class="row"><span class="wrap">${text}</span>
-  <button class="quiet" aria-label="Remove the rule for ${label}" @click=${remove}>Remove</button></li>`;
+const rule = (text, label, remove, what = "the rule for") => html`<li class="row"><span class="wrap">${text}</span>
+  <button class="quiet" aria-label="Remove ${what} ${label}" @click=${remove}>Remove</button></li>`;
 
 function versions({versioning, old_versions: old, other_rules: others}) {
   const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
@@ -148,7 +153,28 @@ const copies = ({n, conflicts}) => setting(
   {name: "Copies", term: "In this cluster", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
   explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));
 
-function deliveries({name}) {
-  const list = deliveriesOf(name);
-  return list ? setting({name: "Sent elsewhere", term: "Notifications, replication", state: "Its changes are sent on", isOn: true}, list) : nothing;
+const EVENT_WORDS = {"s3:ObjectCreated:*": "stored", "s3:ObjectRemoved:*": "deleted"};
+
+function webhooks(bucket) {
+  if (!bucket.webhooks) return nothing;
+  const {rules} = bucket.webhooks;
+  const used = [...new Set(rules.map(({webhook}) => webhook))];
+  const when = ({prefix, suffix, events}) => html`<br><span class="dim">${change.filesOf(prefix)}${suffix
+    ? html` ${prefix ? "and" : "that"} end with “<bdi>${readable(suffix)}</bdi>”` : nothing}: ${events.map(event => EVENT_WORDS[event] ?? event).join(", ")}</span>`;
+  return setting({name: "Webhooks", term: "Notifications", state: used.length ? "Other programs hear of its changes" : "No program hears of its changes",
+    isOn: used.length, button: "Add…", open: addWebhook}, html`
+    <ul>${used.map(name => rule(html`${name}${rules.filter(({webhook}) => webhook === name).map(when)}`, name,
+      () => removeWebhook(bucket, name, read), "the webhook"))}</ul>
+    ${deliveriesOf(bucket.name, "webhook")}`);
+}
+
+function mirrors(bucket) {
+  const {mirrors: all} = bucket;
+  const where = ({url, remote}) => readable(url ?? remote);
+  const deletes = each => (!each.enabled ? "switched off" : each.deletes ? "with deletes" : each.markers ? "with delete markers" : "without deletes");
+  return setting({name: "Mirrors", term: "Replication", state: all.length ? "It is copied to another store" : "It is copied to no other store",
+    isOn: all.length, button: "Add…", open: addMirror}, html`
+    <ul>${all.map(each => rule(html`<bdi>${where(each)}</bdi><br><span class="dim">${change.filesOf(each.prefix)}, ${deletes(each)}</span>`,
+      where(each), () => removeMirror(bucket, each, read), "the mirror in"))}</ul>
+    ${deliveriesOf(bucket.name, "copy")}`);
 }

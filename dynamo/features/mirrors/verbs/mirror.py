@@ -6,7 +6,6 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from hashlib import blake2b
 from typing import Any
 
 import click
@@ -18,6 +17,7 @@ from dynamo.client.places import STORED_PATH, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar, print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.features.deliveries.rules.names import name_target
 from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
 from dynamo.features.mirrors.verbs.remote import KEY_VARIABLE, rate, read_remote, with_remote
 from dynamo.features.mirrors.verbs.verify_report import (
@@ -117,9 +117,7 @@ def _name_deletes(mirror: Json) -> str:
 
 def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
     """Store a remote for one mirror, if its store can be used. Return its name."""
-    host = re.sub(r"[^A-Za-z0-9.]+", "-", remote["url"].rpartition("@")[2].split("://")[-1])
-    digest = blake2b(f"{remote['url']} {only_for}".encode(), digest_size=3).hexdigest()
-    name = f"{host[:50].strip('.-') or 'store'}-{digest}"
+    name = name_target(remote["url"], only_for)
     try:
         client.ask("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
     except Failure as failure:

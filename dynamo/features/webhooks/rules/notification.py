@@ -1,4 +1,4 @@
-"""The webhooks that an operator allows, and the rules by which a bucket uses them."""
+"""The rules by which a bucket uses webhooks, and the names of events."""
 
 from __future__ import annotations
 
@@ -23,6 +23,9 @@ EXPIRIES = {
 }
 EVENTS = (PUT, POST, COPY, MULTIPART, DELETE, DELETE_MARKER, *EXPIRIES.values())
 """The names of the events that webhooks get."""
+
+RULES_MAX = 100
+"""Rules that one bucket may have."""
 
 MADE_BY = "::made-by"
 """The metadata of a file that S3 has made by `Copy` or `Post`, in a bucket with webhooks."""

@@ -9,9 +9,10 @@ from dynamo.ops.problems.rules.snapshot import Problem
 
 _WORDS = TargetWords(
     noun="webhook",
-    if_failing="Start the receiver, or correct its URL under events.webhooks.",
-    if_unserved="Add it under events.webhooks on the nodes and restart them, or take it out of the "
-    "bucket's notification configuration.",
+    if_failing="Start the receiver, or correct its URL: with `dynamo webhook allow NAME URL`, or "
+    "under events.webhooks.",
+    if_unserved="Give it a URL with `dynamo webhook allow NAME URL`, or end its events with "
+    "`dynamo webhook rm BUCKET NAME`.",
     if_refusing="Look for the reason in its log. The files are tried again until it takes them.",
     after_gap="Compare what the receiver knows with a listing of the bucket.",
 )

@@ -1,0 +1,131 @@
+"""Makes the key and the buckets of the section `bootstrap`, once the node has joined.
+
+Each step only creates, so any number of nodes may take it at once, and none undoes what an operator
+has done: a revoked key stays revoked, and a rotated one keeps its secret. A node that knows all of
+them already asks nobody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from shlex import quote
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.config.schema import BootstrapConfig
+from dynamo.errors import BucketExists, DynamoError
+from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
+from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.runtime.repeater import Repeater
+
+AGAIN_S = 0.1
+"""Seconds from one try to the next."""
+
+
+@attrs.define(eq=False)
+class Bootstrap:
+    """The section `bootstrap` of one node."""
+
+    wanted: BootstrapConfig
+    keys: AccessKeys
+    coordinator: Coordinator
+    clock: IReactorTime
+
+    _is_done: bool = False
+    _why: str = ""
+    """The reason why the last try has failed."""
+
+    _tries: Repeater = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._is_done = not (self.wanted.key_id or self.wanted.buckets)
+        self._tries = Repeater(self.clock, self._try)
+
+    def start(self) -> None:
+        """Begin, if the section asks for anything."""
+        if not self._is_done:
+            self._tries.wake()
+
+    def stop(self) -> None:
+        """Stop."""
+        self._tries.stop()
+
+    async def _try(self) -> float | None:
+        if not self.coordinator.view.joined:
+            return AGAIN_S
+        try:
+            if self.wanted.key_id:
+                await self._make_key(self.wanted.key_id)
+            for name in self.wanted.buckets:
+                await self._make_bucket(name)
+        except DynamoError as error:
+            self._why = str(error)
+            return 10 * AGAIN_S
+        self._is_done = True
+        return None
+
+    async def _make_key(self, key_id: str) -> None:
+        if await self._is_new(key_entry_name(key_id)):
+            with suppress(KeyExists):
+                await self.keys.make(
+                    key_id, None, create_buckets=True, key_id=key_id, secret=self.wanted.key_secret
+                )
+        right = Right(ALL_BUCKETS, key_id, "owner")
+        # With another secret, the key may be that of somebody else who has chosen the same id.
+        if self._has_wanted_key() and await self._is_new(right.entry_name):
+            with suppress(NoSuchKey):
+                await self.keys.allow(right)
+
+    async def _is_new(self, name: str) -> bool:
+        """Return True if an entry has never existed."""
+        buckets = self.coordinator.buckets
+        return not (buckets.table.get(name).generation or (await buckets.latest(name)).generation)
+
+    async def _make_bucket(self, name: str) -> None:
+        if self.coordinator.buckets.table.get(name).is_there:
+            return
+        owner = self.wanted.key_id if self._has_wanted_key() else None
+        properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner or "")
+        with suppress(BucketExists):
+            await self.coordinator.create_bucket(name, properties)
+
+    def _has_wanted_key(self) -> bool:
+        """Return True if the key exists with the configured secret. Raise `NotReady`."""
+        key_id = self.wanted.key_id or ""
+        is_there = key_id in self.keys.table.keys
+        return is_there and self.keys.secret_of(key_id, 0) == self.wanted.key_secret
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield what the section asks for in vain."""
+        node, key_id = host_of(self.coordinator.view.name), self.wanted.key_id
+        if not self._is_done:
+            says = f"{node} still makes the key and the buckets of `bootstrap`. {self._why}"
+            means = "It is not ready until they exist."
+            yield Problem("bootstrap", "warn", node, says.strip(), means, stops=True)
+            return
+        with suppress(DynamoError):
+            if key_id and not self._has_wanted_key():
+                yield _describe_other_key(node, key_id, is_there=key_id in self.keys.table.keys)
+
+
+def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
+    word = quote(key_id)
+    if is_there:
+        state, command = "has another secret in the cluster", f"dynamo key rotate {word} --secret -"
+    else:
+        state = "was revoked"
+        command = f"dynamo key make {word} --id {word} --secret - --owner '*' --create-buckets"
+    return Problem(
+        "bootstrap_key",
+        "note",
+        node,
+        f"The key {key_id!r} in the section `bootstrap` of {node} {state}.",
+        "Clients with the configured secret are refused. A start never changes a key.",
+        (Remedy("Correct the section, or give the key the configured secret.", command),),
+    )

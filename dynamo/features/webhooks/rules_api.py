@@ -1,0 +1,185 @@
+"""The API for the rules by which a bucket sends events. S3 has the same under `?notification`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Annotated, Literal
+from urllib.parse import quote, unquote_plus
+
+import attrs
+import msgspec
+
+from dynamo.errors import SettingsFull
+from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.webhooks.registry import WebhookRegistry
+from dynamo.features.webhooks.rules.notification import (
+    RULES_MAX,
+    EventRule,
+    Notification,
+    WebhookStart,
+)
+from dynamo.features.webhooks.webhooks_api import WEBHOOK_NAME, bad_webhook
+from dynamo.http.description import Returned, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.urls import parse_url
+
+_EVENTS = {"created": "s3:ObjectCreated:*", "deleted": "s3:ObjectRemoved:*"}
+
+
+class _NewRule(msgspec.Struct, forbid_unknown_fields=True):
+    """A rule. It replaces one that has this webhook, prefix and suffix."""
+
+    webhook: str
+    """The name of a webhook that the admin has allowed."""
+
+    prefix: str = ""
+    suffix: str = ""
+
+    events: Annotated[list[Literal["created", "deleted"]], msgspec.Meta(min_length=1)] | None = None
+    """By default both."""
+
+
+class _Rule(msgspec.Struct):
+    """A rule by which a bucket sends events."""
+
+    webhook: str
+
+    address: str | None
+    """The URL without its path and query. null if this node knows no such webhook."""
+
+    prefix: str
+    suffix: str
+
+    events: tuple[str, ...]
+    """As S3 names them."""
+
+
+class _Rules(msgspec.Struct):
+    """The rules of a bucket."""
+
+    rules: list[_Rule]
+
+    allowed: list[str]
+    """The names of the webhooks that it may use."""
+
+
+@attrs.define(eq=False)
+class WebhookRulesApi:
+    """The routes below `/v1/buckets/{bucket}/webhooks`."""
+
+    registry: WebhookRegistry
+    coordinator: Coordinator
+    feed: Feed
+    random_bytes: Callable[[int], bytes]
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
+    @describe("Changes", needs="GetBucketNotification", answers={200: _Rules})
+    async def list_webhook_rules(self, request: Request, bucket: str) -> Answer:
+        """List the rules by which a bucket sends events to webhooks."""
+        read_query(request, NO_PARAMETERS)
+        return self._describe(await self.coordinator.find_bucket(decode_bucket(bucket)))
+
+    @app.route("/v1/buckets/<bucket>/webhooks", methods=["POST"])
+    @describe(
+        "Changes",
+        needs="PutBucketNotification",
+        body=_NewRule,
+        answers={200: _Rules},
+        errors=(SettingsFull,),
+    )
+    async def add_webhook_rule(self, request: Request, bucket: str) -> Answer:
+        """Add a rule. A webhook that is new to the bucket gets all changes after the answer."""
+        wanted = await read_json(request, _NewRule)
+        found = await self.coordinator.find_bucket(decode_bucket(bucket))
+        if not self.registry.is_allowed(wanted.webhook, found):
+            raise bad_webhook(
+                f"There is no webhook {wanted.webhook[:100]!r} that this bucket may use. Give a "
+                "URL with http:// or https://, or ask an operator for `dynamo webhook allow`."
+            )
+        request.audit_note = AuditNote(target=f"{found.name} to {wanted.webhook}", is_change=True)
+        new = EventRule(
+            id=self.random_bytes(16).hex(),
+            form="Queue",
+            arn=f"arn:dynamo:sqs::{wanted.webhook}:webhook",
+            events=tuple(_EVENTS[each] for each in dict.fromkeys(wanted.events or _EVENTS)),
+            prefix=_encode_filter(wanted.prefix),
+            suffix=_encode_filter(wanted.suffix),
+        )
+
+        def edit(rules: Sequence[EventRule]) -> list[EventRule]:
+            others = [each for each in rules if _route_of(each) != _route_of(new)]
+            if len(others) >= RULES_MAX:
+                raise bad_webhook(f"A bucket has at most {RULES_MAX} rules for events.")
+            return [*others, new]
+
+        position = (await self.feed.read(found.name, None)).next
+        return self._describe(await self._change(request, found, edit, position))
+
+    @app.route("/v1/buckets/<bucket>/webhooks/<name>", methods=["DELETE"])
+    @describe(
+        "Changes",
+        needs="PutBucketNotification",
+        path=WEBHOOK_NAME,
+        answers={204: Returned(text="The bucket has no rule for this webhook.")},
+    )
+    async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> Answer:
+        """End the events to a webhook, also those that wait.
+
+        A webhook that is for this bucket alone is forgotten.
+        """
+        read_query(request, NO_PARAMETERS)
+        found = await self.coordinator.find_bucket(decode_bucket(bucket))
+        name = decode_path(name.encode())
+        request.audit_note = AuditNote(target=f"{found.name} to {name}", is_change=True)
+        await self._change(request, found, lambda rules: [r for r in rules if r.target != name], "")
+        allowed = self.registry.all().get(name)
+        if allowed is not None and allowed.bucket_id == found.bucket_id:
+            await self.registry.remove(name)
+        return Answer(204, [])
+
+    async def _change(
+        self,
+        request: Request,
+        bucket: Bucket,
+        edit: Callable[[Sequence[EventRule]], list[EventRule]],
+        position: str,
+    ) -> Bucket:
+        start = WebhookStart(self.random_bytes(4).hex(), position, self.coordinator.wall_ms())
+
+        def edit_document(properties: BucketProperties) -> dict[str, str]:
+            before = Notification.decode(properties.document(NOTIFICATION))
+            return {NOTIFICATION: before.with_rules(edit(before.rules), start).encode()}
+
+        return await self.coordinator.change_documents(
+            bucket.name, edit_document, client_left=request.has_client_left
+        )
+
+    def _describe(self, bucket: Bucket) -> Answer:
+        allowed = {
+            n: each for n, each in sorted(self.registry.all().items()) if each.is_for(bucket)
+        }
+        addresses = {name: parse_url(each.webhook.url).origin for name, each in allowed.items()}
+        rules = [
+            _Rule(rule.target, addresses.get(rule.target), *_route_of(rule)[1:], rule.events)
+            for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
+        ]
+        return json_answer(_Rules(rules, [*allowed]))
+
+
+def _encode_filter(text: str) -> str:
+    """Return a prefix or a suffix as S3 clients write it."""
+    return quote(text) if {*check_prefix(text)} & {*"%+*"} else text
+
+
+def _route_of(rule: EventRule) -> tuple[str, str, str]:
+    return rule.target, unquote_plus(rule.prefix), unquote_plus(rule.suffix)

@@ -1,0 +1,173 @@
+"""The API for the webhooks that buckets may use. Only the admin names an address."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated
+
+import attrs
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from dynamo.config.schema import Webhook
+from dynamo.config.webhooks import NAME
+from dynamo.errors import BadRequest, NoSuchBucket, NotOffered
+from dynamo.features.deliveries.rules.names import name_target
+from dynamo.features.webhooks.registry import AllowedWebhook, WebhookRegistry
+from dynamo.http.certificates import read_authorities
+from dynamo.http.description import Named, Returned, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.names import check_bucket, decode_path
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.pem import read_certificates
+from dynamo.text.urls import parse_url
+from dynamo.text.values import SECONDS
+
+BODY_BYTES_MAX = 32 * 1024
+
+WEBHOOK_NAME: Named = {"name": about(str, "The name of a webhook.")}
+
+
+class _NewWebhook(msgspec.Struct, forbid_unknown_fields=True):
+    """A receiver of events. If the webhook exists, a field that is left out stays as it is."""
+
+    url: Annotated[str, Meta(max_length=2000)]
+
+    token: str | UnsetType = UNSET
+    """Sent in the header `Authorization`. "" stands for none."""
+
+    secret: str | UnsetType = UNSET
+    """The key with which each request is signed. "" stands for none."""
+
+    ca: str | UnsetType = UNSET
+    """The certificates to trust, in PEM. "" stands for those of the system."""
+
+    records_per_request: Annotated[int, Meta(ge=1, le=1000)] | UnsetType = UNSET
+    requests_at_once: Annotated[int, Meta(ge=1, le=256)] | UnsetType = UNSET
+    timeout: Annotated[float, Meta(ge=1, le=3600), SECONDS] | UnsetType = UNSET
+
+    only_for: str | None = None
+    """The only bucket that may use the webhook."""
+
+
+class WebhookJson(msgspec.Struct):
+    """A webhook, without what may be secret."""
+
+    name: str
+
+    address: str
+    """The URL without its path and query."""
+
+    only_for: str | None
+    """The only bucket that may use it, "" if that is deleted. null if all may."""
+
+    configured: bool
+    """True if it stands in the settings of this node."""
+
+
+class _Webhooks(msgspec.Struct):
+    """All webhooks that this node knows, by name."""
+
+    webhooks: list[WebhookJson]
+
+
+@attrs.define(eq=False)
+class WebhooksApi:
+    """The routes below `/v1/webhooks`."""
+
+    registry: WebhookRegistry
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/webhooks", methods=["GET"])
+    @describe("Changes", answers={200: _Webhooks})
+    def list_webhooks(self, request: Request) -> Answer:
+        """List the webhooks to which buckets may send their events."""
+        read_query(request, NO_PARAMETERS)
+        found = sorted(self.registry.all().items())
+        return json_answer(_Webhooks([self._describe(*each) for each in found]))
+
+    @app.route("/v1/webhooks", methods=["POST"])
+    @describe(
+        "Changes", body=_NewWebhook, answers={200: WebhookJson}, errors=(NoSuchBucket, NotOffered)
+    )
+    async def post_webhook(self, request: Request) -> Answer:
+        """Allow a webhook under a name that follows from `url` and `only_for`."""
+        wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
+
+    @app.route("/v1/webhooks/<name>", methods=["PUT"])
+    @describe(
+        "Changes",
+        path=WEBHOOK_NAME,
+        body=_NewWebhook,
+        answers={200: WebhookJson},
+        errors=(NoSuchBucket, NotOffered),
+    )
+    async def put_webhook(self, request: Request, name: str) -> Answer:
+        """Allow a webhook, or change one. Events that wait go to its new URL."""
+        wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        return await self._store(decode_path(name.encode()), wanted)
+
+    @app.route("/v1/webhooks/<name>", methods=["DELETE"])
+    @describe("Changes", path=WEBHOOK_NAME, answers={204: Returned(text="It is forgotten.")})
+    async def delete_webhook(self, request: Request, name: str) -> Answer:
+        """Forget a webhook. The events of buckets that still name it wait."""
+        read_query(request, NO_PARAMETERS)
+        await self.registry.remove(self._check_name(decode_path(name.encode())))
+        return Answer(204, [])
+
+    def _check_name(self, name: str) -> str:
+        if not NAME.fullmatch(name):
+            raise bad_webhook("A webhook's name has up to 64 letters, digits, '_', '.' and '-'.")
+        if name in self.registry.configured:
+            raise bad_webhook(f"{name} is under events.webhooks in the settings. Change it there.")
+        return name
+
+    async def _store(self, name: str, wanted: _NewWebhook) -> Answer:
+        known = self.registry.all().get(self._check_name(name))
+        bucket_id = known.bucket_id if known else b""
+        if wanted.only_for is not None:
+            bucket = await self.coordinator.find_bucket(check_bucket(wanted.only_for))
+            bucket_id = bucket.bucket_id
+        allowed = AllowedWebhook(_make_webhook(wanted, known.webhook if known else None), bucket_id)
+        await self.registry.store(name, allowed)
+        return json_answer(self._describe(name, allowed))
+
+    def _describe(self, name: str, allowed: AllowedWebhook) -> WebhookJson:
+        bucket = self.coordinator.buckets.table.by_id.get(allowed.bucket_id)
+        only_for = bucket.name if bucket else "" if allowed.bucket_id else None
+        address = parse_url(allowed.webhook.url).origin
+        return WebhookJson(name, address, only_for, name in self.registry.configured)
+
+
+def _make_webhook(wanted: _NewWebhook, known: Webhook | None) -> Webhook:
+    """Return a new webhook, or `known` with the fields that the client has named."""
+    try:
+        origin = parse_url(wanted.url).origin
+    except ValueError as error:
+        raise bad_webhook(f"The URL {error}.") from None
+    named = {k: v for k, v in msgspec.structs.asdict(wanted).items() if v is not UNSET}
+    del named["only_for"]
+    try:
+        if wanted.ca:
+            named["ca"] = read_certificates(wanted.ca.encode())
+            read_authorities(named["ca"])
+    except ValueError as error:
+        raise bad_webhook(f"ca {error}.") from None
+    for field in ("token", "secret"):
+        if not re.fullmatch("[ -~]*", named.get(field, "")):
+            raise bad_webhook(f"The {field} has a character that a header cannot carry.")
+    if known and known.token and wanted.token is UNSET and parse_url(known.url).origin != origin:
+        raise bad_webhook("A token is not sent to a new address unasked. Give the token again.")
+    return msgspec.structs.replace(known or Webhook(url=wanted.url), **named)
+
+
+def bad_webhook(detail: str) -> BadRequest:
+    """Return the error for a webhook or a rule that cannot be."""
+    return BadRequest("bad_webhook", detail)

@@ -1,0 +1,66 @@
+"""Runs a coroutine again and again, at the times that it asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.python.failure import Failure
+
+from dynamo.log import make_logger
+
+AFTER_FAULT_S = 60.0
+"""Seconds until the next run, if one has raised an error."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class Repeater:
+    """Unlike Twisted's `LoopingCall`, it lets each run choose the pause, and can be woken."""
+
+    clock: IReactorTime
+
+    run: Callable[[], Coroutine[Any, Any, float | None]]
+    """Returns the seconds until the next run, or None to wait for `wake`."""
+
+    _timer: IDelayedCall | None = None
+    _is_running: bool = False
+    _is_woken: bool = False
+    _is_stopped: bool = False
+
+    def wake(self, after_s: float = 0.0) -> None:
+        """Run in so many seconds. If a run is under way, the next one follows it at once."""
+        if self._is_running:
+            self._is_woken = True
+        elif not self._is_stopped:
+            self._cancel()
+            self._timer = self.clock.callLater(after_s, self._begin)
+
+    def stop(self) -> None:
+        """Begin no more runs."""
+        self._is_stopped = True
+        self._cancel()
+
+    def _cancel(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _begin(self) -> None:
+        Deferred.fromCoroutine(self._run_once())
+
+    async def _run_once(self) -> None:
+        self._is_running, self._is_woken = True, False
+        pause_s: float | None = AFTER_FAULT_S
+        try:
+            pause_s = await self.run()
+        except Exception:
+            log.failure("Work in the background has failed, and is tried again", failure=Failure())
+        self._is_running = False
+        if self._is_woken:
+            self.wake()
+        elif pause_s is not None:
+            self.wake(pause_s)
