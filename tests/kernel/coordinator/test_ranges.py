@@ -17,7 +17,7 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead
-from tests.support.cluster import TestCluster
+from tests.support.cluster import GossipCluster, TestCluster
 
 CHUNK = 100
 BODY = random.Random(0).randbytes(3 * PAGE_CHUNKS * CHUNK - 7)
@@ -116,3 +116,12 @@ def test_lists_of_parts_are_cut_at_their_edges_and_take_limited_memory() -> None
     assert cache.get(b"few") is index
     cache.add(b"more", parts)
     assert (cache.get(b"few"), cache.get(b"many")) == (index, None)
+
+
+def test_a_peer_sends_a_range_of_a_chunk_over_http() -> None:
+    cluster = GossipCluster(serves=True)
+    asker, holder = cluster.form("n1", "n2")
+    holder.chunks.stored[digest_of(BODY)] = BODY
+    peer = asker.coordinator.view.replica("n2")
+    assert cluster.wait(peer.read_chunk(digest_of(BODY), 70, 90)) == BODY[70:90]
+    assert cluster.wait(peer.read_chunk(digest_of(BODY))) == BODY

@@ -108,3 +108,9 @@ def test_a_clock_is_corrected_only_if_most_members_agree(
     others: list[float], correction: float
 ) -> None:
     assert find_correction(others) == correction
+
+
+def test_a_range_is_signed_and_cut_from_the_whole_chunk_of_an_earlier_release() -> None:
+    results: list[bytes] = []
+    replica(SignedPeer(Signer(["s"]), NOW)).read_chunk(b"d", 1, 3).addCallback(results.append)
+    assert results == [b"hu"]
