@@ -6,7 +6,8 @@ A request passes through these, which `site` builds for a `port`:
     tls             decrypts and encrypts, also for connections to peers
     channel         reads the connection: `request_head`, `body_framing`, `request_body`
     router          asks the `browser_guard` and the `gate`, and runs the handler in Klein
-    request         the handler's view of the request, and its ways to answer (`response_channel`)
+    request         the handler's view of the request, and its ways to answer (`response_channel`,
+                    `chunked_response`)
     error_handlers  turn an exception into an answer, in a format of `errors`
 
 An API declares its `routes`, each with a `description`. `connections`, `turns` and `spool` keep one

@@ -41,6 +41,7 @@ from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reading import FeedReader
 from dynamo.features.feed.rules.listening import is_listened
 from dynamo.features.feed.service import FeedParts
+from dynamo.features.file_tags.api import FileTagsApi
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.lifecycle.task import Lifecycle
@@ -65,6 +66,7 @@ from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules_api import WebhookRulesApi
 from dynamo.features.webhooks.service import Webhooks
 from dynamo.features.webhooks.webhooks_api import WebhooksApi
+from dynamo.features.zips.api import ZipsApi
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
@@ -187,6 +189,8 @@ class Features:
         yield BackupApi(catalog).app
         yield CodesApi(coordinator, self.codes.plans, self.codes.status).app
         yield SettingsApi(coordinator).app
+        yield FileTagsApi(coordinator).app
+        yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app
         yield DisksApi(self.disks).app

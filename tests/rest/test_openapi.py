@@ -100,6 +100,6 @@ def test_schemathesis_finds_no_answer_that_contradicts_the_document(
     command = [sys.executable, "-m", "tests.support.conformance", f"--examples={examples}"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    succeeded = set(re.findall(r"^(\w+) 2\d\d:", done.stdout, re.M))
+    succeeded = set(re.findall(r"^(\w+) (?:2\d\d|303):", done.stdout, re.M))
     names = {operation["operationId"] for operation in operations(document).values()}
     assert names - succeeded <= NEVER_DONE, "If one is new, `Subject.aim` must find it a target."

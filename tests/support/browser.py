@@ -189,6 +189,7 @@ class Page:
         """Uncaught errors, and what the browser refused or reported."""
         self._addresses: dict[str, str] = {}
         self._loaded: set[str] = set()
+        self._has_saved = False
 
     def call(self, method: str, **parameters: Any) -> Any:
         """Send a command of the DevTools protocol to this page."""
@@ -204,6 +205,8 @@ class Page:
         elif method == "Network.loadingFinished":
             address = self._addresses.get(told["requestId"], "")
             self.loaded_bytes[address] = int(told["encodedDataLength"])
+        elif method == "Page.downloadProgress":
+            self._has_saved = told["state"] == "completed"
         elif method == "Runtime.exceptionThrown":
             details = told["exceptionDetails"]
             self.errors.append(details.get("exception", {}).get("description", details["text"]))
@@ -321,6 +324,10 @@ class Page:
     def wait_for_text(self, text: str, seconds: float = 10.0) -> None:
         """Wait until the page shows a text."""
         self.wait(f"document.body.innerText.includes({json.dumps(text)})", seconds)
+
+    def wait_for_download(self) -> None:
+        """Wait until the browser has saved the last download of the page."""
+        self._browser.listen(lambda: self._has_saved, "saving a download")
 
     def picture(self, path: Path, whole: bool = True) -> None:
         """Save a picture of the page as PNG. `whole` includes what one has to scroll to."""

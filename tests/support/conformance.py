@@ -118,6 +118,8 @@ class Subject:
             case.query = {"join": "new"}
         if path.endswith("/restore") and case.body in ({}, NOT_SET):
             case.body, case.media_type = {"key": "file"}, "application/json"
+        if path.endswith("/zip") and "names" not in str(case.body):
+            case.query = {}
         case.path_parameters = {
             name: {**known, "file": "style.css"}.get(name, value)
             for name, value in case.path_parameters.items()

@@ -49,7 +49,7 @@ DOCUMENTS = (".html", ".svg")
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; "
     b"media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
-    b"frame-ancestors 'none'"
+    b"frame-src 'self' blob:; frame-ancestors 'none'"
 )
 
 
@@ -70,6 +70,7 @@ class _Greeting(msgspec.Struct, kw_only=True):
 
 _HTML = "text/html"
 _VARIES = (b"Vary", b"Accept")
+_TO_CONSOLE = Returned(None, "The console is at `/`.", {"Location": str})
 _FILES = {kind.decode().partition(";")[0]: str for kind in TYPES.values()}
 
 
@@ -125,17 +126,25 @@ class ConsoleApi:
         content = _Greeting() if is_stranger else _Greeting(node=self.name, cluster=self.cluster)
         return json_answer(content, headers=[_VARIES])
 
+    @app.route("/console", methods=["GET"])
+    @describe("Node", needs="nothing", answers={303: _TO_CONSOLE})
+    def find_console(self, request: Request) -> Answer:
+        """Be sent to the console."""
+        return _to_console(request)
+
     @app.route("/console/<rest:file>", methods=["GET"])
     @describe(
         "Node",
         needs="nothing",
         path={"file": about(str, "Its name, such as `style.css`.")},
         headers=UNLESS_KNOWN,
-        answers={200: Returned(_FILES, "The file.", VERSION_TAG), 304: UNCHANGED},
+        answers={200: Returned(_FILES, "The file.", VERSION_TAG), 303: _TO_CONSOLE, 304: UNCHANGED},
         errors=(NoSuchRoute,),
     )
     def get_console_file(self, request: Request, file: str) -> Answer:
         """Get a file of the console."""
+        if file in ("", "index.html"):
+            return _to_console(request)
         if file not in load_files():
             raise NoSuchRoute(f"The console has no file {file!r}.")
         return self._unless_known(request, file)
@@ -148,6 +157,11 @@ class ConsoleApi:
         if not is_known(request, etag):
             return answer
         return Answer(304, [h for h in answer.headers if h[0] != b"Content-Type"])
+
+
+def _to_console(request: Request) -> Answer:
+    """Return a redirect to the console. It is relative, as a proxy may have a path before ours."""
+    return Answer(303, [(b"Location", b"./" if request.path == b"/console" else b"../")])
 
 
 @cache
@@ -183,7 +197,8 @@ def _answer(name: str, content: bytes) -> Answer:
         (b"Vary", b"Accept, Accept-Encoding"),
     ]
     if name.endswith(DOCUMENTS):
-        headers += [(b"Content-Security-Policy", POLICY), (b"Referrer-Policy", b"no-referrer")]
+        # Under `no-referrer`, a browser would hide the origin of the page's own forms.
+        headers += [(b"Content-Security-Policy", POLICY), (b"Referrer-Policy", b"same-origin")]
     return Answer(200, headers, content)
 
 

@@ -1,4 +1,4 @@
 """Tags of files and buckets. Policies, lifecycle rules and mirrors read them (`rules`).
 
-Clients set them only through S3, in `dynamo.features.s3.tagging`.
+Clients set them in `dynamo.features.s3.tagging` and `dynamo.features.file_tags`.
 """

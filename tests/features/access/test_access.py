@@ -50,6 +50,7 @@ ANY_KEY = frozenset(("read", "write", "owner", "other", "maker", "admin"))
 ALL = frozenset(CLIENTS)
 ROWS: dict[str, frozenset[str]] = {
     "GET /": ALL,
+    "GET /console": ALL,
     "GET /console/<rest:file>": ALL,
     "GET /openapi.json": ALL,
     "GET /v1": ALL,
@@ -70,6 +71,11 @@ ROWS: dict[str, frozenset[str]] = {
     "DELETE /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("write", "owner")),
     "GET /v1/buckets/<bucket>/versions/<rest:key>": frozenset(("read", "owner")),
     "GET /v1/buckets/<bucket>/deleted": frozenset(("read", "owner")),
+    "GET /v1/buckets/<bucket>/tags/<rest:key>": frozenset(("read", "owner")),
+    "PUT /v1/buckets/<bucket>/tags/<rest:key>": frozenset(("write", "owner")),
+    "GET /v1/buckets/<bucket>/zip": frozenset(("read", "owner")),
+    "POST /v1/buckets/<bucket>/zip": frozenset(("read", "owner")),
+    "GET /v1/buckets/<bucket>/zip/link": frozenset(("read", "owner")),
     "POST /v1/buckets/<bucket>/restore": ANY_KEY,
     "GET /v1/buckets/<bucket>/settings": frozenset(("owner", "admin")),
     "GET /v1/buckets/<bucket>/deliveries": frozenset(("owner", "admin")),

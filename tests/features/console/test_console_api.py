@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import re
+from urllib.parse import urljoin
 
 from twisted.internet.task import Clock
 
@@ -55,9 +56,16 @@ def test_files_are_compressed_for_clients_that_can_unpack_them() -> None:
     assert node.ask("GET", "/console/app.js", headers=known).status == 304
 
 
+def test_the_folder_of_the_files_leads_to_the_console_also_behind_a_proxy() -> None:
+    for path in ("/console", "/console/", "/console/index.html"):
+        answer = client().ask("GET", path, headers=BROWSER)
+        found = urljoin(f"https://proxy/store{path}", answer.headers["location"])
+        assert (answer.status, found) == (303, "https://proxy/store/")
+
+
 def test_other_files_are_not_served() -> None:
     node = client()
-    for path in ("nothing.js", "../errors.py", "vendor", "", "vendor/lit-html.LICENSE"):
+    for path in ("nothing.js", "../errors.py", "vendor", "vendor/lit-html.LICENSE"):
         assert node.ask("GET", f"/console/{path}").status == 404
 
 

@@ -69,11 +69,11 @@ export function bucketTable() {
   const {found, field, rest} = filtered();
   const isShared = found.some(bucket => bucket.public);
   return html`<div class="tools">${field}</div><table class="bucket-table">
-    <thead><tr><th>Name</th><th class="number">Files</th><th class="number">Size</th>
+    <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
       ${isShared ? html`<th class="wide">Open to</th>` : nothing}<th class="number wide">Made</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
       <th scope="row"><a href=${linkTo(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
-      <td class="number">${bucket.exact || !bucket.objects ? "" : "~"}${count(bucket.objects)}</td><td class="number">${size(bucket.bytes)}</td>
+      <td class="number">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number">${size(bucket.bytes)}</td>
       ${isShared ? html`<td class="wide dim">${bucket.public ? "everybody" : "keys"}</td>` : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
   </table>${rest}`;

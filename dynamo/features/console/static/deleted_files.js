@@ -4,7 +4,7 @@ import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {listing, load} from "./file_listing.js";
-import {linkTo, shortName} from "./file_names.js";
+import {linkTo, oneLine, shortName} from "./file_names.js";
 import {count, day, names} from "./format.js";
 import {askToRestore, restoreFile} from "./restore.js";
 import {may} from "./session.js";
@@ -39,7 +39,7 @@ export function restoreButton() {
   return html`<button @click=${() => restoreFolder(folder, deleted.length ? "deleted" : "moment")}>Restore ${folder ? "this folder" : "files"}…</button>`;
 }
 
-/** Return the deleted files and folders, and what the last restore has done. */
+/** Return the deleted files and folders, and what the last restore or download has done. */
 export function deletedFiles() {
   const {deleted, news, rows, folder, hasMoreDeleted} = listing;
   const shown = deleted.slice(0, SHOWN);
@@ -56,7 +56,7 @@ function deletedRow(row) {
   const {bucket, folder} = listing;
   const name = shortName(row.name, folder) + (row.isFolder ? "/" : "");
   return html`<li class="row">
-    <a class="cut" href=${linkTo(bucket, row.name, !row.isFolder)}><bdi>${name}</bdi></a>
+    <a class="cut" href=${linkTo(bucket, row.name, !row.isFolder)}>${oneLine(name)}</a>
     <span class="dim cut when">${row.isFolder ? "folder" : day(row.deleted)} ${byAuthor(row.author, false)}</span>
     ${may("write", bucket, row.name) ? html`<button aria-label="Restore ${name}" @click=${() => restore(row)}>Restore</button>` : nothing}
   </li>`;

@@ -10,6 +10,7 @@ import {currentAuthor, fileHistory, readHistory, wasDeleted} from "./file_histor
 import {listing, load} from "./file_listing.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
+import {fileTags, readTags} from "./file_tags.js";
 import {askToDelete} from "./file_table.js";
 import {versionChoice} from "./file_versions.js";
 import {count, day, size} from "./format.js";
@@ -57,6 +58,7 @@ export async function readFile() {
       ({versions} = await get(path, {signal}));
       versions = await Promise.all(versions.map(version => readVersion(bucket, key, version, signal)));
     } else if (response.ok) {
+      readTags(bucket, key);
       file = describe(key, path, await linkFor(bucket, key, path), response);
     } else if (response.status === 404) {
       throw errorOf(404, {detail: "This file does not exist. Somebody may have deleted it."});
@@ -135,7 +137,8 @@ function one(file) {
       ${may("write", bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}
     </div>
     ${preview(file)}
-    <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>`;
+    <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>
+    ${fileTags(bucket, key)}`;
 }
 
 /** Return all that is known of a file, folded until somebody opens it. */

@@ -2,10 +2,13 @@
 import {get, pathOf} from "./api.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
+import {BY_NAME, inOrder, isByName, SORTED_MAX} from "./file_order.js";
 import {session} from "./session.js";
 
 /** Rows of a page. More would make the page slow, and nobody reads them. */
 const PAGE_ROWS = 200;
+/** Rows that the node sends at most. */
+const ASKED_MAX = 1000;
 const REFRESH_MS = 2000;
 /** Requests that look for deleted files, each among 1,000 versions. */
 const LOOKS_MAX = 5;
@@ -16,11 +19,15 @@ export const listing = {
   folder: "",
   /** Only names that go on like this are listed. */
   begin: "",
-  /** The names after which the pages up to this one begin. */
+  /** The order of the rows. It stays when another folder is opened. */
+  order: BY_NAME,
+  /** For any order but the store's: `{rows, last}`, the rows of all pages by name. If the folder has more, `last` is the last name read. */
+  read: null,
+  /** Where the pages up to this one begin: after a name, or in another order at the number of a row. */
   starts: [""],
   /** The rows: folders, then files. Null until the first answer. */
   rows: null,
-  /** The name after which the next page begins, null on the last page. */
+  /** Where the next page begins, null on the last page. */
   next: null,
   error: null,
   loading: false,
@@ -29,7 +36,7 @@ export const listing = {
   /** Rows of deleted folders and files that have old versions, and whether there may be more. */
   deleted: [],
   hasMoreDeleted: false,
-  /** What the last restore in this folder has done, as `{text, isBad}`, or null. */
+  /** What the last restore or download in this folder has done, as `{text, isBad}`, or null. */
   news: null,
   /** Names of the selected rows. */
   selected: new Set(),
@@ -42,7 +49,7 @@ let refreshAt = 0;
 export function openFolder(bucket, folder) {
   if (bucket === listing.bucket && folder === listing.folder) return;
   if (bucket !== listing.bucket) listing.versioning = null;
-  Object.assign(listing, {bucket, folder, begin: "", starts: [""], rows: null, next: null, error: null, deleted: [], news: null});
+  Object.assign(listing, {bucket, folder, begin: "", starts: [""], read: null, rows: null, next: null, error: null, deleted: [], news: null});
   listing.selected.clear();
   request?.abort();
   // A link of the list may have led here. It is gone now, so the first row of the new list takes over.
@@ -59,7 +66,13 @@ export function closeFolder() {
 
 /** List only names that begin with `text`, after the folder's own name. */
 export function find(text) {
-  listing.begin = text;
+  Object.assign(listing, {begin: text, read: null});
+  goTo([""]);
+}
+
+/** Show the folder in another order, from its beginning. */
+export function sortBy(order) {
+  Object.assign(listing, {order, next: null});
   goTo([""]);
 }
 
@@ -80,7 +93,36 @@ async function turnTo(starts) {
 function goTo(starts) {
   listing.starts = starts;
   listing.selected.clear();
-  return load();
+  if (isByName(listing.order) || !listing.read) return load();
+  showSorted();
+  return redraw();
+}
+
+function showSorted() {
+  const {read, order, starts} = listing;
+  while (starts.length > 1 && starts.at(-1) >= read.rows.length) starts.pop(); // Files were deleted.
+  const start = Number(starts.at(-1));
+  listing.rows = inOrder(read.rows, order).slice(start, start + PAGE_ROWS);
+  listing.next = start + PAGE_ROWS < read.rows.length ? start + PAGE_ROWS : null;
+}
+
+/** Return the rows of one answer of the node, and the name after which the next ones come. */
+async function readRows(bucket, prefix, after, limit, signal) {
+  const asked = new URLSearchParams({prefix, delimiter: "/", start_after: after, limit});
+  const {prefixes, objects, next} = await get(`${pathOf(bucket)}/objects?${asked}`, {signal});
+  return {rows: [...prefixes.map(name => ({name, isFolder: true})), ...objects.map(file => ({...file, name: file.key}))], next};
+}
+
+/** Read as much of a folder as is sorted. */
+async function readToSort(bucket, prefix, signal) {
+  const rows = [];
+  let last = "";
+  while (last !== null && rows.length < SORTED_MAX) {
+    const told = await readRows(bucket, prefix, last, Math.min(ASKED_MAX, SORTED_MAX - rows.length), signal);
+    rows.push(...told.rows);
+    last = told.next;
+  }
+  return {rows, last};
 }
 
 /** Read the shown page again. */
@@ -89,14 +131,16 @@ export async function load() {
   const mine = (request = new AbortController());
   listing.loading = true;
   redraw();
-  const {bucket, folder, begin, starts} = listing;
-  const asked = {prefix: folder + begin, delimiter: "/", start_after: starts.at(-1), limit: PAGE_ROWS};
-  loadDeleted(bucket, asked.prefix, mine.signal);
+  const {bucket, folder, begin, starts, order} = listing;
+  loadDeleted(bucket, folder + begin, mine.signal);
   try {
-    const told = await get(`${pathOf(bucket)}/objects?${new URLSearchParams(asked)}`, mine);
-    const folders = told.prefixes.map(name => ({name, isFolder: true}));
-    listing.rows = [...folders, ...told.objects.map(file => ({...file, name: file.key}))];
-    listing.next = told.next;
+    if (isByName(order)) {
+      listing.read = null;
+      Object.assign(listing, await readRows(bucket, folder + begin, starts.at(-1), PAGE_ROWS, mine.signal));
+    } else {
+      listing.read = await readToSort(bucket, folder + begin, mine.signal);
+      showSorted();
+    }
     listing.error = null;
     keepSelected();
   } catch (error) {

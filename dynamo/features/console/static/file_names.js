@@ -1,5 +1,6 @@
 // Names of files and folders. A name is any text, and a slash in it has no meaning to the store.
 // The pages show the part of a name up to a slash as a folder.
+import {html} from "./vendor/lit-html.js";
 
 /** Characters that would be invisible, or would turn the text around them. */
 const HIDDEN = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
@@ -18,6 +19,17 @@ export function readable(name) {
 export function withSigns(name) {
   const code = hidden => hidden.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
   return name.replace(HIDDEN, hidden => SIGNS[hidden] ?? `[U+${code(hidden)}]`);
+}
+
+/** Letters at the end of a name that stay in sight. Names often differ only there. */
+const END_LETTERS = 16;
+const letters = new Intl.Segmenter();
+
+/** Return a readable name for one line. If it does not fit, its middle is left out. */
+export function oneLine(name) {
+  const cut = name.length > END_LETTERS ? [...letters.segment(name)].at(-END_LETTERS)?.index ?? 0 : 0;
+  if (cut < 4) return html`<bdi class="cut" title=${name}>${name}</bdi>`;
+  return html`<bdi class="one-line" title=${name}><span class="cut">${name.slice(0, cut)}</span><span class="end">${name.slice(cut)}</span></bdi>`;
 }
 
 /** Return the folder that lists a file: its name up to the last slash. */

@@ -1,22 +1,28 @@
 // A look into a file. Nothing that is stored can run a script here: pictures are only shown as
-// pictures, texts as plain text, and HTML and PDF files only as downloads.
+// pictures, texts as plain text, PDF files only by the browser's own viewer, and HTML files not at all.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ApiError, send} from "./api.js";
+import {keepFocus} from "./dialog.js";
+import {redraw} from "./drawing.js";
 import {size} from "./format.js";
 
 const TEXT_BYTES = 65536;
+/** The largest PDF file that is shown. The page has to hold all of it. */
+const PDF_BYTES_MAX = 100e6;
 
 const BY_ENDING = {
   image: /\.(png|jpe?g|gif|webp|avif|svg|bmp|ico)$/i,
   audio: /\.(mp3|ogg|oga|opus|wav|flac|m4a|aac)$/i,
   video: /\.(mp4|m4v|webm|ogv|mov)$/i,
-  none: /\.(html?|xhtml|pdf|zip|gz|xz|zst|7z|tar|iso)$/i,
+  pdf: /\.pdf$/i,
+  none: /\.(html?|xhtml|zip|gz|xz|zst|7z|tar|iso)$/i,
 };
 
-/** Return how to show a file: "image", "audio", "video", "none", or "text" if it may be one. */
+/** Return how to show a file: "image", "audio", "video", "pdf", "none", or "text" if it may be one. */
 export function kindOf(name, type = "") {
   const [family] = type.split("/");
-  if (/html|pdf/.test(type)) return "none";
+  if (/html/.test(type)) return "none";
+  if (/pdf/.test(type)) return "pdf";
   if (["image", "audio", "video"].includes(family)) return family;
   // Clients such as curl do not say what they send.
   return Object.keys(BY_ENDING).find(kind => BY_ENDING[kind].test(name)) ?? "text";
@@ -45,13 +51,43 @@ export async function readText(path, bytes, signal) {
 export function preview(file) {
   const {kind, text} = file;
   if (["image", "audio", "video"].includes(kind)) return (file.player ??= player(file));
-  if (kind === "none" || text === null) {
-    return html`<p class="dim">The console does not show files of this type. Download it to open it.</p>`;
+  if (kind === "pdf" && navigator.pdfViewerEnabled && file.size <= PDF_BYTES_MAX) return pdf(file);
+  if (["none", "pdf"].includes(kind) || text === null) {
+    return html`<p class="dim">The console does not show this file. Download it to open it.</p>`;
   }
   if (text === undefined) return html`<p class="dim">Reading…</p>`;
   if (text === "") return html`<p class="dim">The file is empty.</p>`;
   return html`<pre tabindex="0" aria-label="Beginning of the file">${text}</pre>
     ${file.size > TEXT_BYTES ? html`<p class="dim">These are the first 64 kB of ${size(file.size)}.</p>` : nothing}`;
+}
+
+/** The PDF file that is shown: its `id`, and its `address` or an `error`, if it is here. */
+let shownPdf = {};
+
+const idOf = ({path, etag}) => `${path} ${etag}`;
+
+/** Return a PDF file, or the button that shows it. A viewer is a large program, so it gets no file unasked. */
+function pdf(file) {
+  const {address, error} = shownPdf.id === idOf(file) ? shownPdf : {error: ""};
+  if (address) return html`<iframe class="preview" title="Preview" src="${address}#navpanes=0&view=FitH"></iframe>`;
+  if (error === undefined) return html`<p class="dim" role="status">Reading…</p>`;
+  return html`<div class="links"><button @click=${() => showPdf(file)}>Show the PDF</button> <span class="warn" role="status">${error}</span></div>`;
+}
+
+/** Give the bytes the type of PDF, whatever was stored with them. So the frame can never hold a page. */
+async function showPdf(file) {
+  URL.revokeObjectURL(shownPdf.address);
+  const mine = (shownPdf = {id: idOf(file)});
+  redraw();
+  try {
+    const data = new Blob([await (await send("GET", file.path)).blob()], {type: "application/pdf"});
+    if (!(await data.slice(0, 1024).text()).includes("%PDF-")) throw new Error("This is no PDF file.");
+    if (mine === shownPdf) mine.address = URL.createObjectURL(data);
+  } catch (error) {
+    mine.error = error.message;
+  }
+  redraw();
+  keepFocus(() => document.querySelector("#file"));
 }
 
 /** Return a new element for each file, because a used one shows the last file until this is here. */

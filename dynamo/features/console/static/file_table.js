@@ -3,10 +3,12 @@ import {html, nothing, svg} from "./vendor/lit-html.js";
 import {deletedFiles, restoreButton} from "./deleted_files.js";
 import {redraw} from "./drawing.js";
 import {openDialog} from "./dialog.js";
-import {find, listing, load, nextPage, previousPage, select, selectAll} from "./file_listing.js";
-import {linkTo, readable, shortName} from "./file_names.js";
+import {find, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
+import {linkTo, oneLine, readable, shortName} from "./file_names.js";
+import {isByName, nextOrder} from "./file_order.js";
 import {kindOf} from "./file_preview.js";
 import {deleteAll, deletes, deleteRows} from "./file_tasks.js";
+import {downloadZip} from "./file_zip.js";
 import {count, day, size} from "./format.js";
 import {may} from "./session.js";
 
@@ -31,10 +33,11 @@ const isMine = row => may("write", listing.bucket, row.name);
 export function fileTable(open) {
   const {rows, error, selected} = listing;
   return html`
-    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton()]}</div>
+    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton(), zipButton()]}</div>
     ${deletedFiles()}
     ${error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${load}>Try again</button></p>` : nothing}
+    ${reachOfOrder()}
     ${rows?.length ? table(rows, open) : nothing}
     ${rows?.length === 0 && !error ? empty() : nothing}
     ${rows === null && !error ? html`<p class="empty late dim">Reading…</p>` : nothing}
@@ -51,13 +54,32 @@ function finder() {
     aria-label="Find names that begin with" @input=${typed}>`;
 }
 
+function zipButton() {
+  const {rows, begin, folder} = listing;
+  if (!rows?.length) return nothing;
+  return html`<button @click=${() => downloadZip()}>Download ${begin ? "these" : folder ? "folder" : "all"} as zip</button>`;
+}
+
+/** Say so if the order is not yet, or not at all, that of the whole folder. */
+function reachOfOrder() {
+  const {order, read, rows, loading, folder} = listing;
+  if (isByName(order) || !rows) return nothing;
+  if (!read) return loading ? html`<p class="notice late" role="status">Reading the folder to sort it…</p>` : nothing;
+  if (read.last === null) return nothing;
+  return html`<p class="notice" role="status"><b>This is not the order of the whole folder.</b> Only its first
+    ${count(read.rows.length)} names are sorted, up to “<bdi>${shortName(read.last, folder)}</bdi>”.
+    Type the beginning of a name above to sort others, or sort by name from A to Z to see all.</p>`;
+}
+
 function selectionTools() {
   const {rows, selected, bucket, folder, begin, next, starts} = listing;
   const chosen = rows.filter(row => selected.has(row.name));
-  const hasMore = (next !== null || starts.length > 1) && may("write", bucket, folder + begin);
+  const hasMore = selected.size === rows.length && (next !== null || starts.length > 1);
   return html`<b>${count(selected.size)} selected</b>
-    <button @click=${() => askToDelete(bucket, chosen)}>Delete…</button>
-    ${selected.size === rows.length && hasMore
+    <button @click=${() => downloadZip(chosen)}>Download as zip</button>
+    ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
+    ${chosen.every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen)}>Delete…</button>` : nothing}
+    ${hasMore && may("write", bucket, folder + begin)
       ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "that begins like this" : "in this folder"}…</button>`
       : nothing}
     <button class="quiet" @click=${() => selectAll([])}>Select none</button>`;
@@ -65,31 +87,35 @@ function selectionTools() {
 
 function table(rows, open) {
   const {selected, folder} = listing;
-  // Selected rows can only be deleted. Visitors who may not do that have nothing to select.
-  const mine = rows.filter(isMine);
-  const all = selected.size === mine.length;
-  const choose = event => selectAll(event.target.checked ? mine : []);
-  return html`<table @keydown=${pressed}>
+  const all = selected.size === rows.length;
+  const choose = event => selectAll(event.target.checked ? rows : []);
+  return html`<table class="file-table" @keydown=${pressed}>
     <thead><tr>
-      ${mine.length ? html`<th class="box"><input type="checkbox" aria-label="Select all on this page" .checked=${all}
-        .indeterminate=${selected.size > 0 && !all} @change=${choose}></th>` : nothing}
-      <th>Name</th><th class="number">Size</th><th class="number changed">Changed</th>
+      <th class="box"><input type="checkbox" aria-label="Select all on this page" .checked=${all}
+        .indeterminate=${selected.size > 0 && !all} @change=${choose}></th>
+      ${column("name", "Name", "")}${column("size", "Size", "number")}${column("modified", "Changed", "number changed")}
     </tr></thead>
-    <tbody>${rows.map(row => tableRow(row, row.name === open, mine.length > 0, folder))}</tbody>
+    <tbody>${rows.map(row => tableRow(row, row.name === open, folder))}</tbody>
   </table>
-  <p class="keys dim">↑ ↓ move${mine.length ? " · Space selects · Delete deletes" : ""} · Escape closes the file</p>`;
+  <p class="keys dim">↑ ↓ move · Space selects${rows.some(isMine) ? " · Delete deletes" : ""} · Escape closes the file</p>`;
 }
 
-function tableRow(row, isOpen, hasBoxes, folder) {
+/** Return the head of a column, which sorts by it. */
+function column(by, text, kind) {
+  const {order} = listing;
+  const direction = order.by !== by ? nothing : order.isDescending ? "descending" : "ascending";
+  return html`<th class=${kind} aria-sort=${direction}><button @click=${() => sortBy(nextOrder(order, by))}>${text}</button></th>`;
+}
+
+function tableRow(row, isOpen, folder) {
   const isSelected = listing.selected.has(row.name);
   const name = shortName(row.name, folder);
   const link = linkTo(listing.bucket, row.name, !row.isFolder);
   const isKnown = !row.isFolder && !row.unreadable;
   const choose = event => select(row.name, event.target.checked, event.shiftKey);
   return html`<tr class=${isOpen || isSelected ? "chosen" : ""} data-name=${row.name}>
-    ${hasBoxes ? html`<td class="box"><input type="checkbox" aria-label="Select ${name}" .checked=${isSelected}
-      ?disabled=${!isMine(row)} @click=${choose}></td>` : nothing}
-    <td><div class="name"><a href=${link} aria-current=${isOpen ? "true" : "false"}>${picture(row)}<bdi class="cut">${name}</bdi></a>
+    <td class="box"><input type="checkbox" aria-label="Select ${name}" .checked=${isSelected} @click=${choose}></td>
+    <td><div class="name"><a href=${link} aria-current=${isOpen ? "true" : "false"}>${picture(row)}${oneLine(name)}</a>
       ${row.versions > 1 ? html`<a class="badge" href=${link}>${row.versions} versions${isMine(row) ? ": choose" : ""}</a>` : nothing}
       ${row.unreadable ? html`<span class="badge">cannot be read now</span>` : nothing}</div></td>
     <td class="number">${isKnown ? size(row.size) : ""}</td>
@@ -132,7 +158,7 @@ function pressed(event) {
   if (event.key in steps) {
     steps[event.key]?.querySelector("a").focus();
   } else if (event.key === " " && event.target.matches("a")) {
-    if (isMine(chosen)) select(name, !listing.selected.has(name), event.shiftKey);
+    select(name, !listing.selected.has(name), event.shiftKey);
   } else if (event.key === "Delete") {
     const some = listing.selected.size ? listing.rows.filter(each => listing.selected.has(each.name)) : [chosen];
     if (some.every(isMine)) askToDelete(listing.bucket, some);

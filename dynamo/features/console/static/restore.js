@@ -3,7 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post} from "./api.js";
 import {now} from "./cluster_state.js";
 import {openDialog} from "./dialog.js";
-import {readable} from "./file_names.js";
+import {oneLine, readable} from "./file_names.js";
 import {count, days, files, time} from "./format.js";
 
 /** The preview asks so often, for up to 1,000 files each time. */
@@ -108,7 +108,7 @@ function outlook({plan, error}, prefix) {
   const headline = restored ? `${least}${files(restored)} will come back.`
     : next === null ? "There is no file to bring back." : "None of the first files has to come back. There are more.";
   return html`<b>${headline}</b>
-    <ul>${examples.map(({key, changed}) => html`<li class="row"><bdi class="cut">${readable(key.slice(prefix.length) || key)}</bdi>
+    <ul>${examples.map(({key, changed}) => html`<li class="row">${oneLine(readable(key.slice(prefix.length) || key))}
       <span class="dim">last change ${time(changed)}</span></li>`)}
       ${restored > examples.length ? html`<li class="dim">and ${count(restored - examples.length)} more</li>` : nothing}</ul>
     ${deleted ? html`<p>${least}${files(deleted)} did not exist then, and will be deleted.</p>` : nothing}

@@ -2,7 +2,7 @@
 // itself, because its numbers change many times a second.
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {count, duration, files, size} from "./format.js";
-import {readable} from "./file_names.js";
+import {oneLine, readable} from "./file_names.js";
 import {session} from "./session.js";
 
 const DRAW_MS = 150;
@@ -98,7 +98,7 @@ function underWay(queue) {
   return html`<progress max="1" .value=${share} aria-label="All files"></progress>
     ${queue.paused ? pause(queue) : html`<p class="dim cut">${facts.filter(Boolean).join(" · ")}</p>`}
     ${large.map(task => html`<div class="row">
-      <bdi class="cut">${readable(task.name)}</bdi>
+      ${oneLine(readable(task.name))}
       <progress max=${task.size} .value=${task.loaded} aria-label=${readable(task.name)}></progress>
       <button class="quiet" aria-label="Cancel ${readable(task.name)}" @click=${task.cancel}>✕</button>
     </div>`)}`;
@@ -144,6 +144,6 @@ function failures(queue) {
 function list(tasks, more) {
   const rest = tasks.length - NAMES_SHOWN;
   return html`<ul>${tasks.slice(0, NAMES_SHOWN).map(task => html`
-    <li><bdi class="cut">${readable(task.name)}</bdi> ${more(task)}</li>`)}
+    <li>${oneLine(readable(task.name))} ${more(task)}</li>`)}
     ${rest > 0 ? html`<li class="dim">and ${count(rest)} more</li>` : nothing}</ul>`;
 }

@@ -1,0 +1,98 @@
+"""Read and replace the tags of a file."""
+
+from __future__ import annotations
+
+import attrs
+import msgspec
+from blake3 import blake3
+
+from dynamo.errors import NoSuchFile, PreconditionFailed
+from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.access.rights import access_of, stored_rights
+from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
+from dynamo.features.versioning.version_changes import ConcurrentVersions, change_notes
+from dynamo.http.description import Returned, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.kernel.model.record import Version
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+BODY_BYTES_MAX = 64 * 1024
+
+
+class _FileTags(msgspec.Struct, forbid_unknown_fields=True):
+    """The tags of a file."""
+
+    tags: dict[str, str]
+    """At most 10 values by their keys."""
+
+    seen: str | None = None
+    """Stands for this content with these tags. Send it back, and the change is refused if somebody
+    has changed either since."""
+
+
+@attrs.define(eq=False)
+class FileTagsApi:
+    """The routes `/v1/buckets/{bucket}/tags/{key}`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/tags/<rest:key>", methods=["GET"])
+    @describe(
+        "Files",
+        needs="GetObjectTagging",
+        answers={200: _FileTags},
+        errors=(NoSuchFile, ConcurrentVersions),
+    )
+    async def get_tags(self, request: Request, bucket: str, key: str) -> Answer:
+        """Get the tags of a file."""
+        name, path = decode_bucket(bucket), decode_key(key)
+        read_query(request, NO_PARAMETERS)
+        options = msgspec.structs.replace(STRICT, brief=True)
+        live = (await self.coordinator.get(name, path, options=options)).record.siblings()
+        if not live:
+            raise NoSuchFile(name, path)
+        access_of(request).require("GetObjectTagging", name, path, stored_rights(live[0]))
+        if len(live) > 1:
+            raise ConcurrentVersions(name, path, len(live))
+        return json_answer(_FileTags(dict(sorted(tags_of(live[0]).items())), _seen(live[0])))
+
+    @app.route("/v1/buckets/<bucket>/tags/<rest:key>", methods=["PUT"])
+    @describe(
+        "Files",
+        needs="PutObjectTagging",
+        body=_FileTags,
+        answers={204: Returned(None, "The file has these tags, and no others.")},
+        errors=(NoSuchFile, ConcurrentVersions, InvalidTags, PreconditionFailed),
+    )
+    async def put_tags(self, request: Request, bucket: str, key: str) -> Answer:
+        """Replace the tags of a file. Its content and its time stay."""
+        name, path = decode_bucket(bucket), decode_key(key)
+        wanted = await read_json(request, _FileTags, BODY_BYTES_MAX)
+        text = encode_tags(wanted.tags.items())
+        show_to_policy(request, {b"x-amz-tagging": text.encode()})
+
+        def edit(version: Version) -> dict[str, str]:
+            access_of(request).require("PutObjectTagging", name, path, stored_rights(version))
+            if wanted.seen not in (None, _seen(version)):
+                raise PreconditionFailed(
+                    "Somebody has changed the file or its tags meanwhile. Look at them again."
+                )
+            return {TAGS: text}
+
+        request.foreground = True
+        await change_notes(
+            self.coordinator, name, path, edit, options=STRICT, client_left=request.has_client_left
+        )
+        return Answer(204, [])
+
+
+def _seen(version: Version) -> str:
+    return blake3(msgspec.json.encode([version.etag, tags_of(version)])).hexdigest(8)

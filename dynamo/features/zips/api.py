@@ -1,0 +1,162 @@
+"""The routes for zip files. They need the right to list the prefix, and to read each file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Annotated
+from urllib.parse import quote, urlencode
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest, DynamoError, NoSuchFile, Overloaded
+from dynamo.features.access.rights import access_of
+from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.zips.service import Zipper, folder_name
+from dynamo.http.chunked_response import ChunkedResponse
+from dynamo.http.description import Named, Returned, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment
+from dynamo.log import make_logger
+from dynamo.rest.object_response import Binary
+from dynamo.rest.parameters import read_pairs, read_query
+from dynamo.rest.write_headers import read_small
+
+ZIPS_MAX = 32
+"""Zip files that one process sends at the same time. Each takes a few megabytes of memory."""
+
+NAMES_MAX = 1000
+FORM_BYTES_MAX = 1024 * 1024
+LINK_S = 300
+
+_Names = Annotated[list[str], msgspec.Meta(min_length=1, max_length=NAMES_MAX)]
+_FOLDER: Named = {"prefix": about(str, "The folder, such as `2026/`. By default the whole bucket.")}
+_ZIP = Returned({"application/zip": Binary}, "The zip file. It comes in chunks.")
+
+log = make_logger()
+
+
+class _ZipChoice(msgspec.Struct):
+    names: str = ""
+    """A list in JSON of the names behind the prefix, such as `["a.txt", "may/"]`. One that ends in
+    a slash is a folder. By default all."""
+
+
+class _ZipLink(msgspec.Struct):
+    """A link for a browser's form, which cannot send a credential."""
+
+    url: str
+    """The path and the query to which the form is sent, within five minutes."""
+
+
+@attrs.define(eq=False)
+class ZipsApi:
+    """The routes `/v1/buckets/{bucket}/zip`. `wall_clock()` returns seconds since the epoch."""
+
+    coordinator: Coordinator
+    wall_clock: Callable[[], float]
+    _running: int = 0
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/zip", methods=["GET"])
+    @describe("Files", needs="list", query=_FOLDER, answers={200: _ZIP}, errors=(NoSuchFile,))
+    async def zip_folder(self, request: Request, bucket: str) -> None:
+        """Download a folder as a zip file.
+
+        If files are left out or renamed, `NOTES.txt` in it names them. After a failure the
+        connection is broken off.
+        """
+        await self._send(request, decode_bucket(bucket), _read_prefix(request), None)
+
+    @app.route("/v1/buckets/<bucket>/zip", methods=["POST"])
+    @describe(
+        "Files",
+        needs="list",
+        query=_FOLDER,
+        body={"application/x-www-form-urlencoded": _ZipChoice},
+        answers={200: _ZIP},
+        errors=(NoSuchFile,),
+    )
+    async def zip_files(self, request: Request, bucket: str) -> None:
+        """Download some files and folders of a folder as a zip file."""
+        prefix = _read_prefix(request)
+        names = _read_names(await read_small(request, FORM_BYTES_MAX), prefix)
+        await self._send(request, decode_bucket(bucket), prefix, names)
+
+    @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
+    @describe("Files", needs="list", query=_FOLDER, answers={200: _ZipLink})
+    async def get_zip_link(self, request: Request, bucket: str) -> Answer:
+        """Get a link for the POST of a folder's zip file, signed with the client's access key."""
+        name, access = decode_bucket(bucket), access_of(request)
+        await self.coordinator.find_bucket(name)
+        path = f"/v1/buckets/{encode_segment(name)}/zip"
+        asked = [(b"prefix", _read_prefix(request).encode())]
+        query = urlencode(asked, quote_via=quote)
+        if access.key_id:
+            host, now = request.head.fields.get(b"host", b""), self.wall_clock()
+            signer = access.key_id, access.secret
+            query = make_link(b"POST", path.encode(), host, *signer, now, LINK_S, asked).decode()
+        return json_answer(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
+
+    async def _send(
+        self, request: Request, bucket: str, prefix: str, names: Sequence[str] | None
+    ) -> None:
+        await self.coordinator.find_bucket(bucket)
+        access_of(request).require("list", bucket, prefix)
+        response = ChunkedResponse(request, _headers_for(f"{folder_name(bucket, prefix)}.zip"))
+        if request.method == b"HEAD":
+            await response.end()
+            return
+        if self._running >= ZIPS_MAX:
+            raise Overloaded("table of zip files")
+        zipper = Zipper(self.coordinator, response, bucket, prefix)
+        self._running += 1
+        try:
+            await zipper.send(names)
+        except DynamoError as error:
+            if request.startedWriting:  # The client cannot be told why.
+                log.warn(
+                    "The download of a zip file was broken off at {file!r}. {reason}",
+                    file=f"{bucket}/{zipper.key}",
+                    reason=str(error),
+                )
+            raise
+        finally:
+            self._running -= 1
+
+
+def _read_prefix(request: Request) -> str:
+    return check_prefix(read_query(request, _FOLDER).get("prefix", ""))
+
+
+def _read_names(form: bytes, prefix: str) -> list[str] | None:
+    """Return the names in a form, None for all. In JSON, a browser leaves their line ends alone."""
+    fields = list(read_pairs(form, "bad_form"))
+    if fields in ([], [(b"names", b"")]):
+        return None
+    try:
+        if [field for field, _ in fields] != [b"names"]:
+            raise ValueError
+        names: list[str] = msgspec.json.decode(fields[0][1], type=_Names)
+    except ValueError:
+        raise BadRequest(
+            "bad_form",
+            f"Send a URL-encoded form with the one field names: a list of 1 to {NAMES_MAX} names "
+            'in JSON, such as ["a.txt", "may/"].',
+        ) from None
+    for name in names:
+        check_key(prefix + name)
+    return names
+
+
+def _headers_for(name: str) -> list[tuple[bytes, bytes]]:
+    return [
+        (b"Content-Type", b"application/zip"),
+        (b"Content-Disposition", b"attachment; filename*=UTF-8''" + quote(name, safe="").encode()),
+        (b"Cache-Control", b"no-store"),
+        (b"X-Content-Type-Options", b"nosniff"),
+    ]

@@ -1,0 +1,1 @@
+"""The format of zip files, and the names in them. Nothing here does I/O."""

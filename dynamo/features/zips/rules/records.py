@@ -1,0 +1,147 @@
+"""The records of a zip file that is written from its beginning to its end (PKWARE's APPNOTE.TXT).
+
+    for each entry:   `header()`, `pack(piece)` for each piece, `trailer()`
+    then:             `directory_record()` of each entry, and `end_of_directory`
+
+Nothing is compressed. The contents lie in the stored blocks of deflate (RFC 1951 §3.2.4) all the
+same: their CRC comes behind them, and programs that unpack a stream then need the blocks to find
+their end. Zip64 is used only where a number needs it, because old programs do not know it.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import attrs
+
+_MAX_16, _MAX_32 = 0xFFFF, 0xFFFFFFFF
+_END_MARK = b"PK\5\6"
+_END_MARKS_CUT_MAX = 16
+"""End marks in one piece that `pack` cuts. Each costs time and five bytes."""
+
+_PLAIN, _ZIP64 = 20, 45
+"""The versions of the format that a reader needs."""
+
+_MADE_ON_UNIX = 3 << 8 | _ZIP64
+_HAS_TRAILER, _UTF8 = 1 << 3, 1 << 11
+_STORED, _DEFLATED = 0, 8
+_FILE_MODE, _FOLDER_MODE = 0o100644 << 16, 0o40755 << 16 | 0x10
+_LAST_BLOCK = b"\1\0\0\xff\xff"
+_FIRST_S, _LAST_S = 315_532_800, 2**32 - 1
+"""The times that both fields of an entry can hold: from 1980 to 2106."""
+
+
+@attrs.define(eq=False)
+class ZipEntry:
+    """A file in a zip file, or a folder if its path ends with a slash."""
+
+    path: str
+    size: int
+    modified_s: int
+    offset: int
+    """The place of its header in the zip file."""
+
+    read: int = 0
+    """The bytes that `pack` has got."""
+
+    _packed: int = 0
+    _crc: int = 0
+
+    def header(self) -> bytes:
+        """Return the record before the content."""
+        name, is_large = self.path.encode(), self._is_large
+        extra = self._extra([0, 0] if is_large else [])
+        unknown = _MAX_32 if is_large else 0
+        sizes = struct.pack("<3I2H", 0, unknown, unknown, len(name), len(extra))
+        return b"PK\3\4" + self._description() + sizes + name + extra
+
+    def pack(self, piece: bytes) -> bytes:
+        """Return the next piece of the content in blocks."""
+        blocks: list[bytes] = []
+        for part in _cut_end_marks(piece):
+            for at in range(0, len(part), _MAX_16):
+                block = part[at : at + _MAX_16]
+                blocks += struct.pack("<BHH", 0, len(block), len(block) ^ _MAX_16), block
+        packed = b"".join(blocks)
+        self._crc = zlib.crc32(piece, self._crc)
+        self.read += len(piece)
+        self._packed += len(packed)
+        return packed
+
+    def trailer(self) -> bytes:
+        """Return the end of the content, and the record behind it."""
+        if self._is_folder:
+            return b""
+        self._packed += len(_LAST_BLOCK)
+        numbers = "<IQQ" if self._is_large else "<III"
+        return _LAST_BLOCK + b"PK\7\x08" + struct.pack(numbers, self._crc, self._packed, self.size)
+
+    def directory_record(self) -> bytes:
+        """Return the record for the directory at the end of the zip file."""
+        name, numbers = self.path.encode(), [self.size, self._packed, self.offset]
+        extra = self._extra(numbers if self._needs_zip64 else [])
+        size, packed, offset = [_MAX_32] * 3 if self._needs_zip64 else numbers
+        mode = _FOLDER_MODE if self._is_folder else _FILE_MODE
+        start = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._description()
+        sizes = struct.pack("<3I2H", self._crc, packed, size, len(name), len(extra))
+        return start + sizes + struct.pack("<6x2I", mode, offset) + name + extra
+
+    @property
+    def _is_folder(self) -> bool:
+        return self.path.endswith("/")
+
+    @property
+    def _is_large(self) -> bool:
+        """True if the content may take 4 GiB, together with the heads of its blocks."""
+        return self.size + self.size // 256 >= _MAX_32
+
+    @property
+    def _needs_zip64(self) -> bool:
+        return self._is_large or self.offset >= _MAX_32
+
+    @property
+    def _seconds(self) -> int:
+        return min(max(self.modified_s, _FIRST_S), _LAST_S)
+
+    def _description(self) -> bytes:
+        """Return the fields that the header and the directory's record share."""
+        at = datetime.fromtimestamp(self._seconds, UTC)
+        time = at.hour << 11 | at.minute << 5 | at.second // 2
+        date = (at.year - 1980) << 9 | at.month << 5 | at.day
+        flags, method = (_UTF8, _STORED) if self._is_folder else (_UTF8 | _HAS_TRAILER, _DEFLATED)
+        return struct.pack(
+            "<5H", _ZIP64 if self._needs_zip64 else _PLAIN, flags, method, time, date
+        )
+
+    def _extra(self, large: list[int]) -> bytes:
+        """Return the extra fields: these numbers of Zip64, and the time with a known zone."""
+        zip64 = struct.pack(f"<2H{len(large)}Q", 1, 8 * len(large), *large) if large else b""
+        return zip64 + struct.pack("<2sHBI", b"UT", 5, 1, self._seconds)
+
+
+def end_of_directory(entries: int, start: int, size: int) -> bytes:
+    """Return the last records of a zip file, whose directory has `size` bytes from `start` on."""
+    short = [min(entries, _MAX_16)] * 2 + [min(size, _MAX_32), min(start, _MAX_32)]
+    end = _END_MARK + struct.pack("<4x2H2I2x", *short)
+    if entries < _MAX_16 and start + size < _MAX_32:
+        return end
+    numbers = struct.pack("<Q2H8x4Q", 44, _MADE_ON_UNIX, _ZIP64, entries, entries, size, start)
+    return b"PK\6\6" + numbers + b"PK\6\7" + struct.pack("<4xQI", start + size, 1) + end
+
+
+def _cut_end_marks(piece: bytes) -> Iterator[bytes]:
+    """Yield a piece in parts that end in the middle of each mark for the end of a zip file.
+
+    Programs search a zip file for this mark from behind. If a download broke off behind a stored
+    zip file, such as a `.docx`, they would open that one and report no error.
+    """
+    start = 0
+    for _ in range(_END_MARKS_CUT_MAX):
+        if (found := piece.find(_END_MARK, start)) < 0:
+            break
+        yield piece[start : found + 2]
+        start = found + 2
+    yield piece[start:]

@@ -1,0 +1,183 @@
+"""Finds the files of a zip file, and sends them one after the other.
+
+A file that this client can never get is left out, and named in the notes. Any other error ends the
+work before the directory is sent, and without that no program takes the rest for a zip file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+
+from twisted.internet.task import deferLater
+
+from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
+from dynamo.features.access.rights import access_of, stored_rights
+from dynamo.features.encryption.service import key_kind
+from dynamo.features.zips.backlog import Backlog
+from dynamo.features.zips.rules.paths import ZipPaths, safe_name
+from dynamo.features.zips.rules.records import ZipEntry, end_of_directory
+from dynamo.http.chunked_response import ChunkedResponse
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import LOOKS_MAX
+from dynamo.runtime.outcomes import all_results
+
+NOTES = "NOTES.txt"
+"""The file beside the folder that says what is missing, and what has another name."""
+
+PAGE = 1000
+AT_ONCE = 16
+"""Records that are read at the same time. Each may have a small file in it."""
+
+_BRIEF = RequestOptions(brief=True)
+
+
+def folder_name(bucket: str, prefix: str) -> str:
+    """Return the name of the folder that has all files of a zip file, on a disk."""
+    name = [bucket, *prefix.split("/")][-2]
+    return safe_name(name, "folder" if name.casefold() == NOTES.casefold() else "")
+
+
+class Zipper:
+    """Sends one zip file, with files of `bucket` whose keys begin with `prefix`."""
+
+    def __init__(
+        self, coordinator: Coordinator, response: ChunkedResponse, bucket: str, prefix: str
+    ) -> None:
+        self._coordinator, self._response = coordinator, response
+        self._bucket, self._prefix = bucket, prefix
+        self._access = access_of(response.request)
+        self._folder, self._paths = folder_name(bucket, prefix), ZipPaths()
+        self._directory = Backlog(response.request.site.spool)
+        self._notes = Backlog(response.request.site.spool)
+        self._entries = 0
+        self.key = prefix
+        """The key of the file that is being sent."""
+
+    async def send(self, names: Sequence[str] | None) -> None:
+        """Send the files and folders with these names behind the prefix, or all for None.
+
+        Raise `NoSuchFile` if there is nothing to send.
+        """
+        try:
+            if names is None:
+                await self._add_folder(self._prefix)
+            else:
+                await self._add_named(names)
+            if not self._entries and not self._notes.size:
+                raise NoSuchFile(self._bucket, f"{self._prefix}…")
+            await self._add_notes()
+            start = self._response.size
+            await self._directory.pass_to(self._response.write)
+            await self._response.write(end_of_directory(self._entries, start, self._directory.size))
+            await self._response.end()
+        finally:
+            self._directory.free()
+            self._notes.free()
+
+    async def _add_named(self, names: Sequence[str]) -> None:
+        folder, keys = None, list[str]()
+        for name in sorted(set(names)):
+            if folder is not None and name.startswith(folder):
+                continue
+            if name.endswith("/"):
+                await self._add_files(keys)
+                await self._add_folder(self._prefix + name)
+                folder, keys = name, []
+            else:
+                keys.append(self._prefix + name)
+        await self._add_files(keys)
+
+    async def _add_folder(self, prefix: str) -> None:
+        after: str | None = ""
+        while after is not None:
+            self._access.require("list", self._bucket, prefix)
+            page = await self._coordinator.list(
+                self._bucket,
+                prefix=prefix,
+                delimiter="",
+                start_after=after,
+                limit=PAGE,
+                options=RequestOptions(),
+            )
+            keys, after = [listed.key for listed in page.objects], page.next
+            del page  # With its metadata it may be large, and the client may read for hours.
+            await self._add_files(keys)
+
+    async def _add_files(self, keys: Sequence[str]) -> None:
+        for at in range(0, len(keys), AT_ONCE):
+            # A single node answers its reads at once, and other clients must have their turn.
+            await deferLater(self._coordinator.clock, 0)
+            for found in await all_results(map(self._read, keys[at : at + AT_ONCE])):
+                await self._add_file(found)
+
+    async def _read(self, key: str) -> ReadResult:
+        return await self._coordinator.get(self._bucket, key, options=_BRIEF)
+
+    async def _add_file(self, found: ReadResult) -> None:
+        """Add a file. If it was replaced since it was `found`, add the new one."""
+        self.key, before = found.key, self._response.size
+        for _ in range(LOOKS_MAX - 1):
+            try:
+                return await self._add_versions(found)
+            except MissingChunks:
+                if self._response.size > before:
+                    raise
+            found = await self._read(found.key)
+        return await self._add_versions(found)
+
+    async def _add_versions(self, found: ReadResult) -> None:
+        self._access.confirm()
+        key, versions = found.key, found.record.siblings()
+        name = key[self._prefix.rfind("/") + 1 :]
+        if not versions:
+            await self._note(f"Left out, because it does not exist any more: {name!r}")
+        for version in versions:
+            if not self._access.is_allowed("GetObject", self._bucket, key, stored_rights(version)):
+                await self._note(f"Left out, because you may not read it: {name!r}")
+            elif key_kind(version) == "customer":
+                await self._note(f"Left out, because only its owner has its key: {name!r}")
+            else:
+                sibling = "" if version is versions[0] else version.id
+                path = self._paths.path_of(name, is_empty=not version.size, sibling=sibling)
+                await self._add_content(found, version, path)
+                if sibling:
+                    await self._note(f"A concurrent version of {name!r} is in {path!r}")
+                elif path != name:
+                    await self._note(f"Renamed, so that it can be unpacked: {name!r} is {path!r}")
+
+    async def _add_content(self, found: ReadResult, version: Version, path: str) -> None:
+        modified_s, response = wall_ms_of(version.stamp) // 1000, self._response
+        entry = ZipEntry(f"{self._folder}/{path}", version.size, modified_s, response.size)
+        header = entry.header()  # It waits for the first piece, because the file may be gone.
+        if version.size:
+            pieces = self._coordinator.stream(found, version, 0, version.size)
+            assert isinstance(pieces, AsyncGenerator)
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    await response.write(header + entry.pack(piece))
+                    header = b""
+        if entry.read != version.size:
+            raise QuorumNotMet("read", 0, 1, "the bytes found are not as many as the file has")
+        await response.write(header)
+        await self._end_entry(entry)
+
+    async def _add_notes(self) -> None:
+        if not self._notes.size:
+            return
+        now_s, response = self._coordinator.wall_ms() // 1000, self._response
+        entry = ZipEntry(NOTES, self._notes.size, now_s, response.size)
+        await response.write(entry.header())
+        await self._notes.pass_to(lambda piece: response.write(entry.pack(piece)))
+        await self._end_entry(entry)
+
+    async def _end_entry(self, entry: ZipEntry) -> None:
+        await self._response.write(entry.trailer())
+        await self._directory.add(entry.directory_record())
+        self._entries += 1
+
+    async def _note(self, line: str) -> None:
+        await self._notes.add(f"{line}\n".encode())
