@@ -4,7 +4,7 @@
 export const LOGGED_OUT = new Set(["no_credentials", "unknown_key", "key_expired", "wrong_secret", "wrong_token"]);
 
 /** The routes that the admin token does not open. */
-const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|zip))/;
+const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|zip|fragments))/;
 
 let credentials = {};
 let refused = () => {};
