@@ -38,19 +38,23 @@ from dynamo.features.feed.rules.listening import LISTENED, NOTIFICATION, REPLICA
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
 from dynamo.features.secrets.rules import SEALING_KEY_BYTES
 from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
+from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_MARK, Bucket, BucketProperties
-from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, WEBHOOK_MARK, bucket_id_of_right
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 
 LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, ENTRY_MARK + "secret")
 """The beginnings of the names of entries that belong to one cluster. No backup has them."""
 
-_TARGETS = {REMOTE_MARK: Remote}
+_TARGETS: dict[str, type[Remote | StoredWebhook]] = {
+    REMOTE_MARK: Remote,
+    WEBHOOK_MARK: StoredWebhook,
+}
 """The kinds of entries whose content has a `bucket_id`, by the beginnings of their names."""
 
 _LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED)
@@ -225,7 +229,7 @@ def _bucket_id_of(entry: Bucket) -> bytes:
     return bucket_id_of_right(entry.name) or b""
 
 
-def _decode_target(name: str, content: bytes) -> Remote | None:
+def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
     """Return the content of an entry that may be for one bucket alone, or None for others."""
     for mark, kind in _TARGETS.items():
         if name.startswith(mark):
