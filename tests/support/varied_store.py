@@ -19,7 +19,16 @@ USERS = ("main", "alt", "third")
 S3_BUCKETS = ("history", "locked", "sealed", "site")
 CARTS = "/v1/buckets/My_Carts%20%C3%A4"
 ODD_NAMES = ("a b+c%20", "../up", "a//b", "/lead", "end/", "line\nbreak", "ä€😀", "x" * 1024, "<&>")
-SETTINGS = ("versioning", "object-lock", "encryption", "policy", "acl", "cors", "lifecycle")
+SETTINGS = (
+    "object-lock",
+    "policy",
+    "acl",
+    "versioning",
+    "encryption",
+    "website",
+    "cors",
+    "lifecycle",
+)
 
 _LOCAL_HEADERS = ("date", "x-amz-request-id", "x-amz-id-2", "connection")
 _XML = {
@@ -29,6 +38,8 @@ _XML = {
     "encryption": "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>"
     "<SSEAlgorithm>{}</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>"
     "</ServerSideEncryptionConfiguration>",
+    "website": "<WebsiteConfiguration><IndexDocument><Suffix>{}</Suffix></IndexDocument>"
+    "</WebsiteConfiguration>",
     "cors": "<CORSConfiguration><CORSRule><AllowedOrigin>{}</AllowedOrigin>"
     "<AllowedMethod>GET</AllowedMethod></CORSRule></CORSConfiguration>",
     "lifecycle": "<LifecycleConfiguration><Rule><ID>r</ID><Filter><Prefix>{}</Prefix></Filter>"
@@ -69,6 +80,8 @@ class VariedStore:
         """Make all. With `part_bytes`, the files that come in parts have a first one so large."""
         for user in USERS:
             wanted = {"name": user, "create_buckets": user != "third"}
+            if user == "third":
+                wanted |= {"id": "third-user", "secret": "chosen-by-its-owner"}
             key = json.loads(self.do("admin", "POST", "/v1/keys", wanted).body)
             self.ids[user], self.tokens[user] = key["id"], f"{key['id']}.{key['secret']}"
         self._fill_history()
@@ -134,6 +147,9 @@ class VariedStore:
         policy = {"Statement": [{**allow, "Resource": "arn:aws:s3:::site/open/*"}]}
         self.do("main", "PUT", "/site?policy", {"Version": "2012-10-17", **policy})
         self.configure("/site", "cors", "https://example.com")
+        self.configure("/site", "website", "index.html")
+        in_all = {"right": "read", "prefix": "priv"}
+        self.do("admin", "PUT", f"/v1/keys/{self.ids['third']}/rights", in_all)
 
     def _fill_carts(self) -> None:
         self.do("alt", "PUT", CARTS, {"public": "read", "max_bytes": 10**9})
@@ -158,6 +174,7 @@ class VariedStore:
                 more = {"locked": ("retention", "legal-hold"), "sealed": ("partNumber=1",)}
                 paths += [(f"{path}&{what}", headers) for what in more.get(bucket, ())]
         paths += [("/history/old?tagging", {}), ("/history/old?acl", {}), ("/sealed/customer?", {})]
+        paths += [("/v1/buckets/history/versions/old", {})]
         found: dict[tuple[str, str], object] = {}
         for user in (*USERS, ""):
             for path, headers in paths:
@@ -184,6 +201,6 @@ class VariedStore:
 
 def _shown(answer: Answer) -> object:
     if answer.status >= 400:
-        return answer.error
+        return answer.status, answer.code if answer.body.startswith(b"<") else ""
     headers = {n: v for n, v in answer.headers.items() if n not in _LOCAL_HEADERS}
     return answer.status, headers, answer.body

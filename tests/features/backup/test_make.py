@@ -19,6 +19,7 @@ from tests.support.sites import Site
 
 LARGE = Random(1).randbytes(70_000)
 DAY_S = 86_400
+KINDS = ("versions", "latest", "siblings")
 
 
 @pytest.fixture(autouse=True)
@@ -66,7 +67,13 @@ def test_a_later_run_reads_only_what_has_changed(old, new, monkeypatch):
     assert new.s3.everything() == old.s3.everything()
 
 
-@pytest.mark.parametrize(("seed", "kind"), [(1, "versions"), (2, "latest"), (3, "siblings")])
+@pytest.mark.parametrize(
+    ("seed", "kind"),
+    [
+        (1, "versions"),
+        *(pytest.param(n, k, marks=pytest.mark.long) for n in range(2, 6) for k in KINDS),
+    ],
+)
 def test_the_feed_leaves_nothing_for_a_comparison_to_find(seed, kind, monkeypatch):
     monkeypatch.setattr(make, "CHANGES_SHARE", 100.0)
     rng, old = Random(seed), Operator(Site(None, 1, 3))
@@ -180,6 +187,7 @@ def test_a_file_that_the_cluster_cannot_read_keeps_its_earlier_copy(old, new):
     old.run("check dir")
 
 
+@pytest.mark.long
 def test_a_bucket_that_cannot_be_listed_holds_up_no_other():
     old = Operator(Site(None, 1, 3))
     old.s3.call("PUT", "/v1/buckets/alone", {"n": 1}, status=201)
@@ -241,7 +249,9 @@ def test_dropping_keeps_what_later_states_need_and_stops_at_damage(old, new):
     assert new.s3.everything() == old.s3.everything()
 
 
-@pytest.mark.parametrize("harm", ["flip", "cut", "delete"])
+@pytest.mark.parametrize(
+    "harm", ["flip", *(pytest.param(h, marks=pytest.mark.long) for h in ("cut", "delete"))]
+)
 def test_each_damaged_piece_is_found_and_the_next_run_mends_it(old, harm):
     fill(old.s3, 9)
     old.run("make sound")

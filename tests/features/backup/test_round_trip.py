@@ -92,6 +92,25 @@ def test_a_key_that_the_cluster_makes_during_the_run_is_saved(old, new):
     assert new.s3.get("a").body == b"secret"
 
 
+@pytest.mark.long
+def test_a_coded_file_is_saved_while_a_holder_is_dead_and_comes_back_as_copies(new):
+    old, content = Operator(Site(None, 1, 3)), Random(1).randbytes(2 * MIB + 5)
+    old.s3.make_bucket()
+    old.s3.put("large", content)
+    wanted = {"code": "2+1", "after_s": 0, "force": True}
+    old.s3.call("PUT", f"/v1/buckets/{BUCKET}/code", wanted)
+    cluster = old.s3.cluster
+    cluster.until(
+        lambda: all(n.owned("large", BUCKET).versions[0].coded for n in cluster.up), "coded"
+    )
+    cluster.nodes["n13"].kill()
+    old.run("make dir")
+    new.run("restore dir")
+    assert new.s3.get("large").body == content
+    assert not new.s3.cluster.up[0].owned("large", BUCKET).versions[0].coded
+    assert new.s3.call("GET", f"/v1/buckets/{BUCKET}/code")["code"] == "2+1"
+
+
 def test_a_very_large_file_goes_on_with_the_segment_that_is_missing(old, new, monkeypatch):
     for module in ("writing", "verbs.sending"):
         monkeypatch.setattr(f"dynamo.features.backup.{module}.SEGMENT_BYTES", MIB)
@@ -114,13 +133,17 @@ def test_a_very_large_file_goes_on_with_the_segment_that_is_missing(old, new, mo
     assert new.s3.ask("GET", f"/{BUCKET}?uploads").texts("Upload/Key") == []
 
 
-@pytest.mark.parametrize("is_passive", [False, True])
+@pytest.mark.parametrize("is_passive", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_webhooks_and_mirrors_begin_when_the_files_are_back(is_passive):
-    hooks = {"events": {"webhooks": {"hook": {"url": URL}}}}
-    old = Operator(Site(None, 1, 1, **hooks))
+    old = Operator(Site())
     far, receiver = Site(old.s3, 3), Receiver(old.s3.cluster.network)
     old.s3.make_bucket()
+    old.s3.call("DELETE", f"/v1/buckets/{BUCKET}", status=204)  # The next one has another id.
+    old.s3.make_bucket()
     old.s3.put("saved")
+    VariedStore(old.send, ADMIN).do(
+        "", "PUT", "/v1/webhooks/hook", {"url": URL, "only_for": BUCKET}
+    )
     assert old.s3.ask("PUT", f"/{BUCKET}?notification", notification(rule())).status == 200
     old.s3.mirror_to(far)
     old.run("make dir")
@@ -129,7 +152,7 @@ def test_webhooks_and_mirrors_begin_when_the_files_are_back(is_passive):
     old.s3.cluster.up[0].kill()
     receiver.posted.clear()
 
-    new = Operator(Site(far, 2, 1, **hooks))
+    new = Operator(Site(far, 2))
     said = new.run("restore dir --passive" if is_passive else "restore dir").stderr
     assert f"webhooks and mirrors {'are left out' if is_passive else 'work from now on'}" in said
     new.s3.put("later")

@@ -131,7 +131,7 @@ class SavedBucket(msgspec.Struct, frozen=True):
 
     documents: tuple[SavedDocument, ...] = ()
     entries: tuple[SavedEntry, ...] = ()
-    """The rights in the bucket, and the remotes that only its mirrors may use."""
+    """The rights in the bucket, and the remotes and webhooks that only it may use."""
 
     versions: int = 0
     size: int = 0
