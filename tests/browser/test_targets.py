@@ -34,15 +34,16 @@ def test_a_webhook_is_added_and_ended_and_a_mirror_is_tried_first(show: Open) ->
     cluster.fill("photos", f"{name}1")
     receiver = Receiver(cluster.world.network)
     page = show(cluster, "settings/photos", width=400)
-    press(page, "Webhooks")
+    press(page, "Webhooks: ")
     fill(page, URL, "", name)
     page.wait_for_text("tells its changes to the webhook")
     assert (name in page.text("[aria-label=Webhooks]"), "hidden" in page.text()) == (True, False)
 
-    press(page, "Mirrors")
+    press(page, "Mirrors: ")
     fill(page, f"http://{IP}:1", "", "", "copies", name)
     page.wait_for_text("cannot be used")
     page.press("Escape")
+    page.errors[:] = [error for error in page.errors if "status of 409" not in error]
     assert (no_markup(page), receiver.posted) == (True, [])
 
     press(page, "Remove the webhook")

@@ -17,8 +17,8 @@ from tests.support.processes import ROOT
 from tests.support.routes import find_apis
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
-NEVER_DONE = {"remove_member", "change_disks"}
-"""Operations that cannot succeed in the cluster of the check, which has no dead node or disk."""
+NEVER_DONE = {"remove_member", "change_disks", "rotate_secret"}
+"""Operations that cannot succeed in the check, whose cluster has no dead node, disk or secret."""
 
 
 @pytest.fixture(scope="module")

@@ -103,6 +103,8 @@ class Subject:
         self.call("accessKey", "PUT", f"{path}/objects/file", "content")
         self.call("adminToken", "PUT", "/v1/remotes/mock", {"url": self.mock.url})
         self.known = {"bucket": bucket, "key": "file", "remote": "mock", "task": "scrub"}
+        self.call("adminToken", "PUT", "/v1/webhooks/hook", {"url": self.mock.url})
+        self.known["webhook"] = "hook"
 
     def aim(self, case: Any) -> None:
         """Let a request name things that exist, which generated names never do."""
