@@ -34,6 +34,16 @@ def test_a_node_that_is_paused_three_quarters_of_the_time_is_named(period_s: flo
     assert cluster.world.node("n1").self_check.problems() == []
 
 
+def test_a_frozen_node_is_told_from_one_that_has_died() -> None:
+    cluster = Cluster(5, cluster=SETTINGS)
+    cluster.pause("n2")
+    cluster.kill("n3")
+    cluster.run(10)
+    problems = cluster.ask("/v1/problems", at="n1")["problems"]
+    advice = {p["about"]: p["do"][0]["text"] for p in problems if p["code"] == "node_away"}
+    assert ("frozen" in advice["n2"], advice["n3"]) == (True, "Start n3 again.")
+
+
 def test_a_slow_disk_is_named_with_its_folder() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     node = cluster.world.node("n2")

@@ -76,7 +76,10 @@ def command(
         for remark in _remarks(entries, page, now):
             click.echo(remark, err=True)
     if silent:
-        whys = "; ".join(f"{node}: {why}" for node, why in silent.items())
+        whys = "; ".join(
+            f"{names([node for node in silent if silent[node] == why])}: {why}"
+            for why in dict.fromkeys(silent.values())
+        )
         lack = f"The entries of {names(list(silent))} are missing"
         raise Failure(f"{lack} ({printable(whys)}).", TRY_LATER)
 

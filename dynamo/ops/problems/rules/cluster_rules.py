@@ -192,8 +192,14 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
         verb = "is" if other.kept == 1 else "are"
         writes = spoken_count(other.kept, "write")
         kept = f"{writes} {verb} kept for it on {spoken_names(other.keepers)}."
+    start = f"Start {other.name} again."
+    if other.takes_connections and other.liveness == "dead":
+        start = (
+            f"{other.name} still took connections after it fell silent. See whether its machine is "
+            "overloaded or its process is frozen. If not, start it again."
+        )
     # The remedy that is more likely to be right comes first.
-    remedies = (_if_gone(seen, other.name), Remedy(f"Start {other.name} again."))
+    remedies = (_if_gone(seen, other.name), Remedy(start))
     says, do = f"{other.name} {state}{long}.{harmless}", remedies[:: 1 if long else -1]
     if other.is_removed:
         says, do = _removal(seen, other.name)

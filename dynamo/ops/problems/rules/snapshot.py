@@ -131,7 +131,7 @@ class Neighbour:
     """Seconds that it has lately needed to answer this node, at least. None if not known."""
 
     takes_connections: bool = False
-    """True if it is silent, although it has just taken a new connection. So no port is closed."""
+    """True if it is silent, although it has taken a new connection. So its process exists."""
 
     @property
     def is_running(self) -> bool:
