@@ -134,7 +134,9 @@ async def test_a_key_opens_its_files_and_nothing_else(node: Cluster, browser: Br
     assert not page.js(
         "[...document.querySelectorAll('button')].some(b => /Upload/.test(b.innerText))"
     )
-    assert not page.js("document.querySelector('.list [type=checkbox]')"), "It may delete nothing."
+    page.click(".list [type=checkbox]")
+    page.wait_for_text("1 selected")
+    assert "Delete" not in page.text(".tools")
     page.click_button("Share", seconds=SOON_S)
     page.wait("document.querySelector('dialog code').innerText.startsWith('http')", SOON_S)
     link = page.text("dialog code").removeprefix(node["n1"].url)
@@ -222,7 +224,10 @@ async def test_a_public_bucket_can_be_seen_without_a_key(node: Cluster, browser:
     assert (await ask(node, "PUT", "buckets/open", {"public": "list"})).status == 200
     page = browser.open(f"{node['n1'].url}/#/files/open/")
     page.wait("document.querySelector('[data-name=\"a.svg\"]')", SOON_S)
-    assert not page.js("document.querySelector('.login, .list [type=checkbox]')")
+    assert not page.js("document.querySelector('.login')")
+    page.click(".list [type=checkbox]")
+    page.wait_for_text("Download as zip")
+    assert "Delete" not in page.text(".tools")
     page.js("location.hash = '#/files/closed/'")
     page.wait("document.querySelector('.login')", SOON_S)
     page.close()

@@ -13,14 +13,14 @@ from urllib.parse import quote, urlencode
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import Overloaded
+from dynamo.errors import MissingChunks, Overloaded
 from dynamo.features.zips import api, backlog, service
 from dynamo.http.spool import SLOT_BYTES, Spool
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.runtime.worker_threads import run_here
 from tests.support.cluster import API_PORT
 from tests.support.http import Client
-from tests.support.s3 import LOOPBACK, MIB, customer_key, request_of
+from tests.support.s3 import ADMIN, LOOPBACK, MIB, customer_key, request_of
 from tests.support.s3_users import Users
 
 LARGE = random.Random(1).randbytes(MIB + 5)
@@ -163,14 +163,25 @@ def test_a_link_opens_its_folder_and_no_other(users: Users) -> None:
     assert users.ask("", "POST", url.replace("a%20b", "c"), port=API_PORT).status == 403
 
 
-def test_a_file_that_is_replaced_while_the_client_waits_comes_as_it_is_now(users: Users) -> None:
+def test_a_file_that_is_replaced_while_the_client_waits_comes_as_it_is_now(
+    users: Users, monkeypatch
+) -> None:
     folder = Folder(users, {"a": LARGE, "b": LARGE[::-1]})
     client = folder.begin()
     assert len(client.wire.value()) < MIB / 2
     folder.put("b", b"new")
+    stream, streams = Coordinator.stream, iter([None])
+
+    async def gone():
+        raise MissingChunks(())
+        yield
+
+    monkeypatch.setattr(
+        Coordinator, "stream", lambda *args: stream(*args) if next(streams, True) else gone()
+    )
     got = unpack(folder.finish(client))
     assert got[f"{folder.name}/a"] == LARGE
-    assert got[f"{folder.name}/b"] in (b"new", LARGE[::-1])
+    assert got[f"{folder.name}/b"] == b"new"
 
 
 def test_a_failure_in_the_middle_breaks_the_download_off(users: Users, monkeypatch) -> None:
@@ -186,6 +197,21 @@ def test_a_failure_in_the_middle_breaks_the_download_off(users: Users, monkeypat
     assert len(body) > MIB
     assert not zipfile.is_zipfile(io.BytesIO(body))
     assert folder.ask().status == 503  # Before the first byte, the client learns why.
+
+
+@pytest.mark.parametrize("lost", ["key", "bucket"])
+def test_no_further_file_comes_after_the_end_of_the_key_or_the_bucket(
+    users: Users, lost: str
+) -> None:
+    users.keys["alt"] = users.s3.make_key(f"loses its {lost}")
+    folder = Folder(users, {"a": LARGE[:60_000], "b": LARGE[:60_000], "c": b"the last file"})
+    allow_alt(folder)
+    client = folder.begin("alt")
+    path = f"/v1/keys/{users.keys['alt']['id']}" if lost == "key" else f"/v1/buckets{folder.bucket}"
+    admin = {"Authorization": f"Bearer {ADMIN}"}
+    assert users.s3.ask("DELETE", path, headers=admin, port=API_PORT).status < 300
+    folder.finish(client)
+    assert (client.wire.aborted, b"the last file" in client.wire.value()) == (True, False)
 
 
 def test_too_many_downloads_are_refused_until_one_ends(users: Users, monkeypatch) -> None:
