@@ -51,7 +51,7 @@ DISKS_SHARES = {False: 0.3, True: 0.7}
 """The share of the runs with processes in which these are disks, by whether the ring changes."""
 SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
 """Runs with several processes on a host have fewer hosts and are shorter, so they cost the same."""
-CODES_SHARE = 0.0
+CODES_SHARE = 0.12
 SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
 """For `plan_with_codes`, in the half of the seeds whose hosts have one disk each."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 import attrs
@@ -28,11 +28,12 @@ class Verdict(NamedTuple):
     are down, or wait for these, have not said yes."""
 
     why: str = ""
+    awaited: Sequence[str] = ()
 
 
-def why_away(names: Iterable[str]) -> str:
-    """Return the sentence that says which holders are needed."""
-    return f"{spoken_names(hosts_of(names))} must be up to keep fragments."
+def wait_for(names: Sequence[str]) -> Verdict:
+    """Return the verdict on a file that needs these holders, which are down."""
+    return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to keep fragments.", names)
 
 
 @attrs.define(eq=False)
@@ -100,4 +101,4 @@ def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> V
         return Verdict("later")
     if "no" in answers or not away:
         return Verdict("failed", answers.get("no", ["A holder gave no answer."])[0])
-    return Verdict("away", why_away(away))
+    return wait_for(away)

@@ -11,7 +11,7 @@ from functools import partial
 
 import attrs
 
-from dynamo.features.codes.asking import Verdict, why_away
+from dynamo.features.codes.asking import Verdict, wait_for
 from dynamo.features.codes.messages import CodedFile
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.rules.setting import large_versions
@@ -108,7 +108,7 @@ class Coding(Walker):
         """Return a verdict if the copy of a key could not be freed now, whatever holders say."""
         holders = plan.holders(key)
         if away := self.plans.away(holders):
-            return Verdict("away", why_away(away))
+            return wait_for(away)
         return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
 
     async def _code(self, plan: CodePlan, due: list[tuple[bytes, Version]]) -> dict[bytes, Verdict]:

@@ -14,7 +14,7 @@ from itertools import islice
 import attrs
 
 from dynamo.errors import DynamoError, StorageFault
-from dynamo.features.codes.asking import CHUNKS_AT_ONCE, Verdict, why_away
+from dynamo.features.codes.asking import CHUNKS_AT_ONCE, Verdict, wait_for
 from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.messages import CodedFile, Content, NameFragments
 from dynamo.features.codes.reading import FragmentReader
@@ -153,7 +153,7 @@ class FragmentMoving(Walker):
         plans, verdicts, files = self.plans, {}, {}
         for row, fragment in surplus.items():
             if away := plans.away(plan.holders(fragment.key)):
-                verdicts[row] = Verdict("away", why_away(away))
+                verdicts[row] = wait_for(away)
             else:
                 files[row] = CodedFile(
                     fragment.key, fragment_rows.split_row(row)[0], fragment.chunks
@@ -189,7 +189,9 @@ class FragmentMoving(Walker):
     async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
         """Tell the first owners of these fragments. Return a verdict where that has failed."""
         plans, verdicts = self.plans, {}
-        if plans.view.layout.stage != "steady" or plans.away(plans.everybody()):
+        if (away := plans.away(plans.everybody())) and plan.bucket_id in self.walks:
+            self.walks[plan.bucket_id].awaited.update(away)
+        if away or plans.view.layout.stage != "steady":
             return {}  # Nothing can be purged now, and a walk follows when it can.
         named: dict[str, dict[bytes, Content]] = {}
         for row, fragment in rows.items():

@@ -98,6 +98,9 @@ class Walk:
     why: str = ""
     """The reason why work was left to a later walk."""
 
+    awaited: set[str] = attrs.field(factory=set)
+    """The members whose return brings that walk. They may have been away for only a moment."""
+
 
 @attrs.define(eq=False, slots=False)
 class Walker(Task):
@@ -139,7 +142,7 @@ class Walker(Task):
     def begin_walk(self, walk: Walk) -> None:
         """Begin to walk through a bucket."""
         walk.cursor, walk.due = b"", self.clock.seconds() + WALK_S
-        walk.is_overflown, walk.why = False, ""
+        walk.is_overflown, walk.why, walk.awaited = False, "", set()
         self._walking[walk.plan.bucket_id] = walk
 
     def members_changed(self, walk: Walk) -> None:
@@ -217,8 +220,10 @@ class Walker(Task):
         if now >= self._looked[0] + LOOK_S / 2 or view.revision != self._looked[1]:
             self._looked = now, view.revision
             members = [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
-            for walk in self.walks.values() if members != self._members else ():
-                if walk.cursor != b"":
+            for walk in self.walks.values():
+                if any(map(view.is_healthy, walk.awaited)):
+                    walk.due = 0.0
+                elif members != self._members and walk.cursor != b"":
                     self.members_changed(walk)
             self._members = members
 
@@ -246,7 +251,8 @@ class Walker(Task):
             self.agenda.add(item, 0.0)  # Before all others, so that few files are under way.
         elif verdict.word == "away":
             if (walk := self.walks.get(item[0])) is not None:
-                walk.why = verdict.why  # Its return brings another walk.
+                walk.why = verdict.why
+                walk.awaited.update(verdict.awaited)
         else:
             self.troubles[item] = failures + 1, verdict
             most_s = LOST_S if verdict.word == "lost" else RETRY_MAX_S
