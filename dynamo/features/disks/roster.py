@@ -143,9 +143,14 @@ class DiskRoster(Roster):
         return next((disk for disk in self._listed.disks if disk.index == index), None)
 
     def _is_there(self, disk: ListedDisk) -> bool:
-        """Return True if a disk has its label. One that hangs keeps its process, and may go on."""
-        seen = self._seen.get(disk.folder)
-        return is_at(disk, seen) or (seen is SILENT and disk.index in self._running)
+        """Return True if a disk should have a process.
+
+        One that hangs or is read-only keeps the process that it has, which serves what it can.
+        """
+        seen = self._seen.get(disk.folder, SILENT)
+        if disk.index in self._running:
+            return seen is SILENT or is_at(disk, seen)
+        return is_at(disk, seen) and not seen.is_read_only
 
     def _fault(self, disk: ListedDisk) -> str:
         if disk.folder and disk.folder not in self._seen:

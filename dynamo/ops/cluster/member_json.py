@@ -14,8 +14,10 @@ from dynamo.kernel.interfaces import Liveness, MemberStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.disk.disk import PROBE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_status
+from dynamo.ops.room.store import usable_bytes
 from dynamo.rest.parameters import Moment
 from dynamo.text.moments import timestamp
 
@@ -76,7 +78,7 @@ class DiskJson(msgspec.Struct):
     folder: str | None
     """None if the node has lost its list of disks, and has not found this one."""
 
-    state: Literal["well", "joining", "leaving", "restoring", "away"]
+    state: Literal["well", "joining", "leaving", "restoring", "full", "away"]
     fault: str | None
     """Why it cannot be used, such as "is read-only"."""
 
@@ -126,6 +128,8 @@ def _disk_json(name: str, disk: HostDisk, process: ProcessJson | None, ring: Rin
         shown.state = "joining"
     elif process is not None and process.refill is not None:
         shown.state = "restoring"
+    elif process is not None and process.disk and usable_bytes(process.disk) < PROBE_BYTES:
+        shown.state = "full"
     if process is not None:
         shown.partitions = process.partitions
         if process.disk is not None:

@@ -4,7 +4,7 @@ import {count, size} from "./format.js";
 import {isNearlyFull} from "./member_state.js";
 import {diskMeter} from "./nodes_table.js";
 
-const WORDS = {well: "well", joining: "gets its share", leaving: "is being removed", restoring: "restores its data", away: "away", full: "nearly full"};
+const WORDS = {well: "well", joining: "gets its share", leaving: "is being removed", restoring: "restores its data", away: "away", full: "full"};
 
 /** Return the card with the disks of a node. */
 export function disksCard(member) {
@@ -16,10 +16,11 @@ export function disksCard(member) {
 }
 
 function row(disk) {
-  const kind = disk.state === "well" && isNearlyFull(disk) ? "full" : disk.state;
+  const isFilling = disk.state === "well" && isNearlyFull(disk);
+  const words = isFilling ? "nearly full" : (disk.state === "away" && disk.fault) || WORDS[disk.state];
   return html`<tr>
-    <th scope="row"><i class=${`state ${kind}`}></i>${disk.folder ?? disk.name}</th>
-    <td>${kind === "away" ? disk.fault ?? WORDS.away : WORDS[kind]}</td><td>${diskMeter(disk.free == null ? null : disk)}</td>
+    <th scope="row"><i class=${`state ${isFilling ? "full" : disk.state}`}></i>${disk.folder ?? disk.name}</th>
+    <td>${words}</td><td>${diskMeter(disk.free == null ? null : disk)}</td>
     <td class="number wide">${size(disk.free)}</td><td class="number">${size(disk.size)}</td>
     <td class="number wide">${count(disk.objects)}</td></tr>`;
 }
