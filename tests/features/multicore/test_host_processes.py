@@ -9,7 +9,8 @@ import pytest
 from dynamo.kernel.hosts import host_of, member_name
 from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.storage.state.store_format import BARRIER, USUAL, format_of
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.kernel.storage.state.store_format import BARRIER, SIZED_MEMBERS, USUAL, format_of
 from dynamo.kernel.wire.protocol import (
     CONDITIONAL_WRITES,
     FORWARDED_WRITES,
@@ -195,3 +196,21 @@ def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -
     settle(cluster, "n1", "n2", "n3")
     assert n2.engine.view().get("meta", BARRIER) is None
     assert n2.view.protocol.oldest == FORWARDED_WRITES
+
+
+def test_sizes_wait_for_release_0_3_0_to_go_and_then_keep_it_out() -> None:
+    cluster, before = formed(n1=1), (FORWARDED_WRITES, HOSTS_AND_FEEDS)
+    first = cluster.nodes["n1"]
+    cluster.start("n2", "n1", speaks=before)
+    settle(cluster, "n1", "n2")
+    first.kernel.env.disks.listed = (HostDisk(0, 1000, 0),)
+    cluster.pass_time(5)
+    assert not first.view.layout.has_disks
+
+    upgraded = cluster.start("n2", "n1")
+    cluster.until(lambda: upgraded.view.ring.members[0].size == 1000, "n1 has its size")
+    assert format_of(upgraded.engine.view()) == SIZED_MEMBERS
+    older = cluster.start("n3", "n1", speaks=before)
+    cluster.pass_time(10)
+    assert upgraded.view.protocol.is_refused("n3")
+    assert not older.view.joined
