@@ -26,8 +26,11 @@ async def disk(cluster: Cluster, *words: str | Path) -> tuple[int, str]:
 
 async def has_disks(cluster: Cluster, *states: str) -> None:
     async def look() -> bool:
-        disks = (await cluster.members("n1"))["n1"].get("disks", ())
-        return tuple(disk["state"] for disk in disks) == states
+        told = (await cluster.ask("n1", "GET", "/v1/cluster")).json()
+        (node,) = told["members"]
+        is_up = all(process["liveness"] == "alive" for process in node.get("processes", ()))
+        found = tuple(disk["state"] for disk in node.get("disks", ()))
+        return is_up and told["change"] is None and found == states
 
     await until(look, f"the disks are {states}", 90)
 
@@ -58,8 +61,9 @@ async def test_a_lone_node_keeps_all_files_while_its_disks_change(tmp_path: Path
         (tmp_path / "away").rename(a)  # This fails unless the folder is empty.
         await has_disks(cluster, "well", "well")
 
-        assert (await disk(cluster, "replace", "n1", a, b, "--force", "--yes"))[0] == 0
-        assert (await disk(cluster, "remove", "n1", node.data_dir, "--yes"))[0] == 0
+        for words in (("replace", "n1", a, b, "--force"), ("remove", "n1", node.data_dir)):
+            status, said = await disk(cluster, *words, "--yes")
+            assert status == 0, said
         await has_disks(cluster, "well")
         assert os.listdir(a) == []
         await writers.check("n1")

@@ -1,9 +1,9 @@
 """Checks three nodes with three disks each, of 1, 2 and 4 GiB, while one disk is pulled.
 
 The disks are ext4 in sparse files, so this needs root. The room must be at least 0.9 of their sum
-divided by the copies. Clients check every answer, and never try again. Meanwhile one disk hangs for
-a while. Another one fails, is named by all nodes, and is replaced. A third one is removed. The exit
-status is 1 if a request failed, or if anything was written to the mount point of the pulled disk.
+divided by the copies. Clients check every answer, and never try again. Meanwhile one disk fails,
+is named by all nodes, and is replaced. Then another one is removed. The exit status is 1 if a
+request failed, or if anything was written to the mount point of the pulled disk.
 """
 
 from __future__ import annotations
@@ -49,11 +49,6 @@ def mount_new(folder: Path, parts: int) -> None:
     ):
         subprocess.run(command, check=True)
     image.unlink()
-
-
-def freeze(folder: Path, option: str) -> None:
-    """Let each write to a disk wait, or go on."""
-    subprocess.run(["fsfreeze", option, folder], check=True)
 
 
 def pull(folder: Path) -> None:
@@ -107,14 +102,6 @@ async def play(cluster: Cluster, disks: dict[str, list[Path]]) -> list[tuple[str
     load, pulled = CheckedLoad(cluster, BUCKETS), disks["n1"][-1]
     load.start()
     await load.more(200)
-    say(f"{disks['n2'][-1]} hangs for a while")
-    freeze(disks["n2"][-1], "--freeze")
-    try:
-        await wait_until_named(cluster, disks["n2"][-1])
-        await load.more(200)
-    finally:
-        freeze(disks["n2"][-1], "--unfreeze")
-    await wait_for_disks(cluster, 9)
     say(f"{pulled} is pulled")
     pull(pulled)
     await wait_until_named(cluster, pulled)

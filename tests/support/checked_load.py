@@ -32,11 +32,11 @@ class CheckedLoad(RunningClients):
 
     async def more(self, requests: int) -> None:
         await super().more(requests)
-        assert self.faults == []
+        assert self.faults == [], self.faults
 
     async def stop(self) -> None:
         await super().stop()
-        assert self.faults == []
+        assert self.faults == [], self.faults
 
     async def drain(self, node: str) -> None:
         """Send no more requests to a node, and wait for those that it has."""
