@@ -126,6 +126,7 @@ ROWS: dict[str, frozenset[str]] = {
     "DELETE /v1/secret/ca": NOBODY_ELSE,
     "GET /v1/cluster": NOBODY_ELSE,
     "POST /v1/cluster/leave": NOBODY_ELSE,
+    "POST /v1/disks": NOBODY_ELSE,
     "POST /v1/cluster/remove": NOBODY_ELSE,
     "GET /v1/problems": NOBODY_ELSE,
     "GET /v1/room": NOBODY_ELSE,
