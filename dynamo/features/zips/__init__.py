@@ -4,7 +4,7 @@ It sits above the coordinator, and only adds routes.
 
     rules/records  the bytes of the zip format
     rules/paths    names that are safe to unpack
-    backlog        keeps on disk what belongs at the end of the zip file
+    spooled_bytes  keeps on disk what belongs at the end of the zip file
     service        finds and reads the files
     api            the routes
 

@@ -14,9 +14,9 @@ from twisted.internet.task import deferLater
 from dynamo.errors import MissingChunks, NoSuchBucket, NoSuchFile, QuorumNotMet
 from dynamo.features.access.rights import access_of, stored_rights
 from dynamo.features.encryption.service import key_kind
-from dynamo.features.zips.backlog import Backlog
 from dynamo.features.zips.rules.paths import ZipPaths, safe_name
 from dynamo.features.zips.rules.records import ZipEntry, end_of_directory
+from dynamo.features.zips.spooled_bytes import SpooledBytes
 from dynamo.http.chunked_response import ChunkedResponse
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
@@ -51,8 +51,8 @@ class Zipper:
         self._bucket, self._prefix = bucket, prefix
         self._access = access_of(response.request)
         self._folder, self._paths = folder_name(bucket, prefix), ZipPaths()
-        self._directory = Backlog(response.request.site.spool)
-        self._notes = Backlog(response.request.site.spool)
+        self._directory = SpooledBytes(response.request.site.spool)
+        self._notes = SpooledBytes(response.request.site.spool)
         self._entries = 0
         self.key = prefix
         """The key of the file that is being sent."""

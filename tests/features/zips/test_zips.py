@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, Overloaded
-from dynamo.features.zips import api, backlog, service
+from dynamo.features.zips import api, service, spooled_bytes
 from dynamo.http.spool import SLOT_BYTES, Spool
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.runtime.worker_threads import run_here
@@ -223,16 +223,16 @@ def test_too_many_downloads_are_refused_until_one_ends(users: Users, monkeypatch
     assert folder.ask().status == 200
 
 
-def test_a_backlog_waits_on_disk_and_gives_its_room_back(tmp_path: Path) -> None:
+def test_spooled_bytes_wait_on_disk_and_give_their_room_back(tmp_path: Path) -> None:
     spool, got = Spool(tmp_path, run_here, os.urandom), list[bytes]()
     pieces = [
-        bytes([number]) * (SLOT_BYTES // 2) for number in range(2 * backlog.IN_MEMORY_MAX + 3)
+        bytes([number]) * (SLOT_BYTES // 2) for number in range(2 * spooled_bytes.IN_MEMORY_MAX + 3)
     ]
 
     async def take(piece: bytes) -> None:
         got.append(piece)
 
-    async def pass_through(waiting: backlog.Backlog) -> str:
+    async def pass_through(waiting: spooled_bytes.SpooledBytes) -> str:
         try:
             for piece in pieces:
                 await waiting.add(piece)
@@ -243,7 +243,10 @@ def test_a_backlog_waits_on_disk_and_gives_its_room_back(tmp_path: Path) -> None
             waiting.free()
         return "passed"
 
-    ends = [Deferred.fromCoroutine(pass_through(backlog.Backlog(each))) for each in (spool, None)]
+    ends = [
+        Deferred.fromCoroutine(pass_through(spooled_bytes.SpooledBytes(each)))
+        for each in (spool, None)
+    ]
     assert [end.result for end in ends] == ["passed", "refused"]
     assert b"".join(got) == b"".join(pieces)
     assert spool._file is None

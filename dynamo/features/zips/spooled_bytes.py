@@ -17,7 +17,7 @@ IN_MEMORY_MAX = 8
 
 
 @attrs.define(eq=False)
-class Backlog:
+class SpooledBytes:
     """Bytes that wait in the node's spool, except for the last ones. Call `free` in the end."""
 
     spool: Spool | None
