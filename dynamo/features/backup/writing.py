@@ -34,6 +34,7 @@ from dynamo.features.s3.multipart.stored_parts import (
     join_chunks,
     remove_upload,
 )
+from dynamo.features.versioning.rules.file_versions import with_place_kept
 from dynamo.http.request_body import BufferedBody, incomplete
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -159,6 +160,9 @@ class RestoreTarget:
             undo.callback(coordinator.bodies.discard, bodies[-1])
             return bodies[-1].draft
 
+        if record.version_id == NULL and has_versions(bucket.properties):
+            # Otherwise it would hide the versions that were written before its delete.
+            saved = replace(saved, meta=with_place_kept(saved.meta, saved.stamp, stamp))
         with ExitStack() as undo:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)

@@ -60,6 +60,24 @@ def test_a_deleted_version_comes_back_under_its_id_and_a_lock_holds(old):
     assert store.do("", "GET", "/locked/a?legal-hold").text("Status") == "ON"
 
 
+def test_a_version_from_before_versioning_comes_back_behind_the_newer_ones(old, new):
+    old.s3.put("a", b"oldest")
+    old.s3.keep_versions()
+    old.s3.put("a", b"current")
+    VariedStore(old.send, ADMIN).configure(f"/{BUCKET}", "versioning", "Suspended", "")
+    history = old.s3.history()
+    for _ in range(2):
+        old.run("make dir")
+        old.s3.call("GET", f"/v1/buckets/{BUCKET}/changes")  # Its tombstones stay for the reader.
+        for key, version_id in history:
+            assert old.s3.ask("DELETE", f"/{BUCKET}/{key}?versionId={version_id}").status == 204
+        assert old.counts("restore dir") == {"restored": 2}
+        assert (old.s3.contents(), old.s3.history()) == ({"a": b"current"}, history)
+        assert old.counts("restore dir") == {"same": 2}
+    new.run("restore dir")
+    assert new.s3.history() == history
+
+
 def test_another_bucket_of_the_name_stays_unless_it_is_empty(old, new):
     old.s3.put("docs/a", b"saved")
     old.s3.put("other")

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from dynamo.features.backup.rules.saved import SavedBucket, SavedVersion
 from dynamo.features.feed.rules.listening import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.features.versioning.rules.file_versions import PLACE
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
@@ -43,7 +44,7 @@ def missing_versions(
 
 def _as_seen(version: SavedVersion) -> tuple[object, ...]:
     """Return what a client sees of a version, but its time. A restore may have to raise that."""
-    meta = {name: text for name, text in version.meta.items() if name != PARTS_META}
+    meta = {name: text for name, text in version.meta.items() if name not in (PARTS_META, PLACE)}
     notes = {name: text for name, _, text in version.notes}
     return version.size, version.etag, version.content_type, meta, notes
 

@@ -9,6 +9,7 @@ exactly one record: concurrent writes make two versions, and a crash leaves noth
 
 from __future__ import annotations
 
+import re
 from typing import Literal
 
 import attrs
@@ -35,7 +36,12 @@ Versioning = Literal["", "Enabled", "Suspended"]
 SALT_MAX = (1 << 32) - 1
 """The salt of an id that sorts behind all others with the same stamp."""
 
+PLACE = "::place"
+"""Metadata of a version `null` that was stored again with a higher stamp. It has that stamp and the
+version's place in its file's history. So it says nothing about a copy, which has another stamp."""
+
 _MARK = VERSION_MARK.decode()
+_PLACE = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")
 
 
 def versioning_of(properties: BucketProperties) -> Versioning:
@@ -65,7 +71,17 @@ def latest_null(properties: BucketProperties) -> int:
 def null_place(null: Version, latest_null: int) -> int:
     """Return the place of a version `null` in its file's history, the latest possible one if nobody
     can read the version."""
-    return null.stamp if null.is_readable else latest_null
+    return _place(null.meta, null.stamp) if null.is_readable else latest_null
+
+
+def with_place_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
+    """Return the metadata with which a version `null` keeps its place if its stamp is `raised`."""
+    return meta if raised == stamp else {**meta, PLACE: f"{raised} {_place(meta, stamp)}"}
+
+
+def _place(meta: dict[str, str], stamp: int) -> int:
+    found = _PLACE.fullmatch(meta[PLACE]) if PLACE in meta else None
+    return min(int(found[2]), stamp) if found and int(found[1]) == stamp else stamp
 
 
 def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
