@@ -205,7 +205,7 @@ class Member:
     def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
         # If a join is called off, the old owners have all files, because writes went to both.
         is_called_off = self._joining_in == layout.version - 1
-        is_spare = (is_called_off or records.totals()[0] == 0) and not records.hints.has_any()
+        is_spare = (is_called_off or records.is_empty()) and not records.hints.has_any()
         left = supervisor_messages.Left(
             has_handed_over or is_spare, 0 in self._find_in_ring(layout)
         )

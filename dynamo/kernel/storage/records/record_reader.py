@@ -28,7 +28,7 @@ from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import Engine, View
 from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
-from dynamo.kernel.storage.records import bodies, bucket_sizes, record_rows, row_keys
+from dynamo.kernel.storage.records import bodies, bucket_sizes, fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.hooks import FileCounter
@@ -360,6 +360,10 @@ class RecordReader:
     def totals(self) -> tuple[int, int]:
         """Return the number of owned keys with a live version, and the bytes of their versions."""
         return bucket_sizes.totals(self.engine.view())
+
+    def is_empty(self) -> bool:
+        """Return True if this node has no owned key with a live version, and no fragment."""
+        return not (self.totals()[0] or fragment_rows.bucket_ids(self.engine.view()))
 
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         return bucket_sizes.read_sizes(self.engine.view())
