@@ -110,7 +110,7 @@ class DiskRoster(Roster):
 
     def directory(self, index: int) -> Path:
         disk = self.own_disk(index)
-        return self.node.data_dir if disk is None else disk.folder
+        return super().directory(index) if disk is None else disk.folder
 
     def is_vital(self, index: int) -> bool:
         return index == 0

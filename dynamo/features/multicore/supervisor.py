@@ -128,15 +128,19 @@ class HostSupervisor(Service):
             return
 
         def looked(is_handed_over: bool) -> None:
-            if is_handed_over and self.running:
+            if not self.running:
+                return
+            if index not in self._roster.wanted() or self._roster.directory(index) != folder:
+                self._release(index)  # Its disk has hung, and has gone or moved meanwhile.
+            elif is_handed_over:
                 self._clear(index, has_handed_over=True)
-            elif self.running:
+            else:
                 self._held.discard(index)
                 self._spawn(index)
 
+        folder = self._roster.directory(index)
         self._held.add(index)
-        look = partial(directories.is_handed_over, self._roster.directory(index))
-        self._in_thread(look).addCallback(looked)
+        self._in_thread(partial(directories.is_handed_over, folder)).addCallback(looked)
 
     def _release(self, index: int) -> None:
         self._held.discard(index)
@@ -242,8 +246,8 @@ class HostSupervisor(Service):
 
     def _ended(self, child: Child) -> None:
         index, process = child.index, self._roster.describe(child.index)
-        if child.left is None and index not in self._roster.wanted():
-            return
+        if index not in self._roster.wanted():
+            return  # Its disk is gone, so its folder may have another one, and is not emptied.
         self._held.add(index)
         if child.left is not None:
             if index == 0:

@@ -9,11 +9,15 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.features.disks import folders
 from dynamo.features.disks.roster import SILENT_LOOKS, DiskRoster
 from dynamo.features.disks.rules.disk_list import DiskList
+from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.directories import note_handed_over
+from dynamo.features.multicore.supervisor import HostSupervisor
 from dynamo.features.multicore.supervisor_messages import ProcessStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.runtime.worker_threads import run_here
@@ -105,6 +109,33 @@ def test_a_lost_disk_is_listed_until_the_ring_is_rid_of_it(machine: Machine, hos
     host.run(ring=(2,), running=(2,))
     assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
     assert Path(host.folder, "store").exists()
+
+
+def test_a_disk_that_answers_after_it_was_dropped_has_no_other_folder_emptied(
+    machine: Machine, host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Child, "spawn", lambda child, reactor: None)
+    monkeypatch.setattr(Child, "order", lambda child, order: None)
+    note_handed_over(Path(host.folder))
+    hanging = list[tuple[Deferred[Any], Any]]()
+
+    def in_thread(call: Any) -> Deferred[Any]:
+        hanging.append((Deferred(), call()))
+        return hanging[-1][0]
+
+    supervisor = HostSupervisor(Mock(), host.roster, Clock(), Mock(), in_thread)
+    supervisor.running = True
+    host.roster.on_change()
+    host.roster.on_change = lambda: None
+    machine.unmount("a")
+    host.set_state("leaves")
+    host.run(ring=(2,), running=(2,))
+    looked, is_handed_over = hanging[0]
+    assert (is_handed_over, len(hanging), host.faults()) == (True, 2, {2: ""})
+    looked.callback(True)
+    assert len(hanging) == 2
+    assert (machine.data_dir / "store").exists()
+    assert host.roster.directory(1) != machine.data_dir
 
 
 def test_a_disk_of_which_only_the_ring_knows_is_named_and_gets_no_process(host: Host) -> None:
