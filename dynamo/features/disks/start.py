@@ -25,6 +25,7 @@ from dynamo.features.disks.rules.disk_list import (
     ListedDisk,
     Sighting,
     follow_labels,
+    recall_disks,
 )
 from dynamo.features.multicore.directories import find_used
 from dynamo.kernel.storage.directory.opening import CONSENT
@@ -87,9 +88,9 @@ class _Start:
 
     def run(self) -> FoundDisks:
         listed = self._stored or DiskList()
-        listed = follow_labels(
-            listed if listed.disks else self._remake(listed), self._node, self._seen
-        )
+        if not listed.disks:
+            listed = listed.put(*recall_disks(self._node, self._seen).values())
+        listed = follow_labels(listed, self._node, self._seen)
         is_new = self._stored is None and not listed.disks
         is_first, warnings = is_new and not self._has_store, []
         if is_new and self._has_store:
@@ -112,14 +113,6 @@ class _Start:
         listed = self._label_new(listed)
         folders.update_list(self._data_dir, lambda _: listed)
         return FoundDisks(listed, self._seen, tuple(warnings))
-
-    def _remake(self, listed: DiskList) -> DiskList:
-        """Return the list that the labels tell, for a node that has lost its own."""
-        for folder, seen in self._seen.items():
-            if (label := seen.label) is not None and label.node == self._node:
-                disk = ListedDisk(label.index, label.size, label.place, folder, id=label.id)
-                listed = listed.put(disk)
-        return listed
 
     def _refuse_lost_directory(self, listed: DiskList) -> None:
         """Refuse to make new secrets for old files, if the data directory may be unmounted."""

@@ -11,7 +11,13 @@ import pytest
 from dynamo.config import ConfigError, build
 from dynamo.errors import DynamoError
 from dynamo.features.disks import folders
-from dynamo.features.disks.rules.disk_list import DiskList, Label, find_fault
+from dynamo.features.disks.rules.disk_list import (
+    DiskList,
+    Label,
+    ListedDisk,
+    find_fault,
+    follow_labels,
+)
 from dynamo.features.disks.start import FoundDisks, find_disks
 from tests.features.disks.conftest import GB, Machine
 
@@ -127,6 +133,19 @@ def test_a_lost_list_is_made_anew_from_the_labels(machine: Machine, loss: str) -
         (machine.data_dir / folders.LIST).write_text("{")
         assert folders.read_list(machine.data_dir) == DiskList()
     assert machine.start("b", "a", seeds=("10.0.0.2:7001",)).listed == before
+
+
+def test_a_lost_list_takes_no_disk_that_was_given_up_for_its_successor(machine: Machine) -> None:
+    a, _, old = machine.mount("a"), machine.mount("b"), machine.mount("old")
+    machine.start("a", "b")
+    folders.write_label(old, Label("n1", "given up", 1, GB, 1))
+    Path(old, "store").mkdir()
+    (machine.data_dir / folders.LIST).unlink()
+    found = machine.start("a", "b", "old")
+    assert (summary(found), len(found.warnings)) == ({2: ("b", 1, "")}, 2)
+    of_ring = DiskList().put(ListedDisk(1, GB, 1))
+    assert follow_labels(of_ring, "n1", found.seen) == of_ring
+    assert follow_labels(of_ring, "n1", {a: found.seen[a]}).disks[0].folder == a
 
 
 @pytest.mark.parametrize("given", [["a", "a"], ["~/a"], [""], [3], {"a": 1}, 7])

@@ -6,6 +6,7 @@ points, and an empty folder is never taken for one.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 
 import attrs
@@ -100,18 +101,33 @@ SILENT = Sighting(fault="does not answer")
 """Stands for a look that has not ended in time."""
 
 
+def recall_disks(node: str, seen: Mapping[str, Sighting]) -> dict[int, ListedDisk]:
+    """Return the disks of a node as their labels tell, by index.
+
+    An index that two folders claim is left out. One of them may be a disk that was given up, and
+    has files that were deleted since.
+    """
+    disks = [
+        ListedDisk(label.index, label.size, label.place, folder, id=label.id)
+        for folder, each in seen.items()
+        if (label := each.label) is not None and label.node == node
+    ]
+    claims = Counter(disk.index for disk in disks)
+    return {disk.index: disk for disk in disks if claims[disk.index] == 1}
+
+
 def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> DiskList:
     """Return the list in which each disk has the folder that has its label now.
 
-    A disk of which only the ring knew gets the id of a label with its index.
+    A disk of which only the ring knew gets the id of the label with its index.
     """
+    recalled = recall_disks(node, seen)
     for disk in listed.disks:
-        if disk.index and not is_at(disk, seen.get(disk.folder)):
-            for folder, label in ((f, each.label) for f, each in seen.items() if each.label):
-                is_named = not disk.id and (label.node, label.index) == (node, disk.index)
-                if is_named or label.id == disk.id:
-                    listed = listed.put(replace(disk, folder=folder, id=label.id))
-                    break
+        places = [folder for folder, each in seen.items() if is_at(disk, each)]
+        if not disk.id and (found := recalled.get(disk.index)):
+            listed = listed.put(replace(disk, folder=found.folder, id=found.id))
+        elif places and disk.folder not in places:
+            listed = listed.put(replace(disk, folder=places[0]))
     return listed
 
 
