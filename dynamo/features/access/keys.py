@@ -21,7 +21,6 @@ from dynamo.errors import (
     BucketExists,
     CallersFault,
     NoSuchBucket,
-    NotOffered,
     NotReady,
     Replaced,
 )
@@ -42,7 +41,6 @@ from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.requests import Attempt
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.wire.protocol import TWIN_TRIES
@@ -180,9 +178,7 @@ class AccessKeys:
 
     def require_upgrade(self, what: str) -> None:
         """Raise `NotOffered` while a member runs a release that would not heed `what`."""
-        if older := self.buckets.view.protocol.members_before(TWIN_TRIES):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"{what} needs release 0.4 or later on all nodes. Upgrade {hosts}.")
+        self.buckets.require_version(TWIN_TRIES, f"{what} needs release 0.4")
 
     def _new_id(self) -> str:
         return ID_MARK + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]

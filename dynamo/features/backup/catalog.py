@@ -14,7 +14,7 @@ import attrs
 import msgspec
 from msgspec.structs import fields, replace
 
-from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, NotOffered, Refused
+from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, Refused
 from dynamo.features.access.rules.entries import FIRST, key_entry_name, right_of
 from dynamo.features.backup.rules.exchange import (
     BucketToFinish,
@@ -42,7 +42,6 @@ from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_MARK, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, WEBHOOK_MARK, bucket_id_of_right
 from dynamo.kernel.model.names import check_bucket
@@ -117,9 +116,7 @@ class ClusterCatalog:
     def require_restores(self) -> None:
         """Raise an error unless this node has joined, and all members can keep what is restored."""
         self.coordinator.replicas.require_joined()
-        if older := self.coordinator.view.protocol.members_before(TWIN_TRIES):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"A restore needs release 0.4 or later on all nodes. Upgrade {hosts}.")
+        self.coordinator.buckets.require_version(TWIN_TRIES, "A restore needs release 0.4")
 
     async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
         """Add sealing keys and entries. One that the cluster has, or has deleted, stays so."""

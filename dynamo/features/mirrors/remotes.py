@@ -7,12 +7,11 @@ from contextlib import suppress
 import attrs
 import msgspec
 
-from dynamo.errors import NoSuchBucket, NotOffered, NotReady
+from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import REMOTE_MARK
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -56,7 +55,7 @@ class Remotes:
         if not secret:
             return remote
         if session_token:
-            self._require(TWIN_TRIES, "Temporary keys need release 0.4")
+            self.buckets.require_version(TWIN_TRIES, "Temporary keys need release 0.4")
             secret += _BEFORE_TOKEN + session_token
         nonce = self.sealing.random_bytes(NONCE_BYTES)
         sealed = seal(await self.sealing.make(), remote.url, secret, nonce)
@@ -72,14 +71,9 @@ class Remotes:
                 return StoreKey(remote.key_id, secret, session_token)
         raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
 
-    def _require(self, version: int, what: str) -> None:
-        if older := self.buckets.view.protocol.members_before(version):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"{what} or later on all nodes. Upgrade {hosts}.")
-
     async def store(self, name: str, remote: Remote) -> None:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
-        self._require(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
+        self.buckets.require_version(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
         content = BucketProperties(entry=msgspec.msgpack.encode(remote))
         await self.buckets.make(REMOTE_MARK + name, content, change=True)
 

@@ -13,11 +13,10 @@ import attrs
 import msgspec
 
 from dynamo.config.schema import Webhook
-from dynamo.errors import NoSuchBucket, NotOffered, NotReady
+from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import WEBHOOK_MARK
 from dynamo.kernel.wire.protocol import TWIN_TRIES
@@ -94,9 +93,7 @@ class WebhookRegistry:
 
     async def store(self, name: str, allowed: AllowedWebhook) -> None:
         """Add a webhook, or replace the one with this name. Raises `NotOffered`, `QuorumNotMet`."""
-        if older := self.buckets.view.protocol.members_before(TWIN_TRIES):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"This needs release 0.4 or later on all nodes. Upgrade {hosts}.")
+        self.buckets.require_version(TWIN_TRIES, "Stored webhooks need release 0.4")
         text, nonce = msgspec.json.encode(allowed.webhook), self.sealing.random_bytes(NONCE_BYTES)
         sealed = seal(await self.sealing.make(), WEBHOOK_MARK + name, text.decode(), nonce)
         content = msgspec.msgpack.encode(StoredWebhook(sealed, allowed.bucket_id))

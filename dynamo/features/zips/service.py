@@ -11,7 +11,7 @@ from contextlib import aclosing
 
 from twisted.internet.task import deferLater
 
-from dynamo.errors import MissingChunks, NoSuchBucket, NoSuchFile, QuorumNotMet
+from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
 from dynamo.features.access.rights import access_of, stored_rights
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.zips.rules.paths import ZipPaths, safe_name
@@ -131,9 +131,7 @@ class Zipper:
 
     async def _add_versions(self, found: ReadResult) -> None:
         self._access.confirm()
-        known = self._coordinator.buckets.table.get(self._bucket)
-        if not known.is_there or known.bucket_id != found.bucket.bucket_id:
-            raise NoSuchBucket(self._bucket)  # Its policy is gone, and cannot refuse this file.
+        self._coordinator.buckets.require_kept(found.bucket)  # Or its policy would be gone.
         key, versions = found.key, found.record.siblings()
         name = key[self._prefix.rfind("/") + 1 :]
         if not versions:

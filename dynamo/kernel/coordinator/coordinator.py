@@ -140,8 +140,12 @@ class Coordinator(BucketOperations):
         """
         found = await self.replicas.find_bucket(bucket)
         if version_id:
-            return await self.replicas.read(found, key, options, version_id)
-        return await self.files_of(found, key).read(found, key, options)
+            result = await self.replicas.read(found, key, options, version_id)
+        else:
+            result = await self.files_of(found, key).read(found, key, options)
+        # Callers check rights after the read, and those of a deleted bucket refuse nobody.
+        self.buckets.require_kept(found)
+        return result
 
     def stream(
         self,

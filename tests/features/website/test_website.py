@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.features.website.rules import Redirect, RedirectRule, VisitedUrl, location_of
-from tests.support.s3 import ADMIN, API_PORT, Answer, S3Cluster
+from tests.support.s3 import ADMIN, API_PORT, Answer, S3Cluster, request_of
 from tests.support.signing import Signer
 
 PAGES = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
@@ -204,3 +204,21 @@ def test_a_visitor_cannot_make_a_redirect_lead_to_another_host(key, query, prefi
         assert location.isprintable()
         whole = urljoin("https://site.example/", location.replace("\\", "/"))
         assert urlsplit(whole).netloc == "site.example"
+
+
+@pytest.mark.parametrize(
+    ("host", "path"), [("ends.localhost", "/private/"), ("localhost", "/ends/private/index.html")]
+)
+def test_a_private_file_stays_closed_if_its_bucket_is_deleted_during_the_read(
+    host: str, path: str
+) -> None:
+    s3 = S3Cluster(3, access="keys", cluster={"admin_token": ADMIN})
+    Site(s3, "ends")
+    for other in ("n2", "n3"):
+        s3.cluster.link("n1", other).delay = 0.3
+    got = s3.begin_sending(request_of("GET", path, b"", {"Host": host}))
+    s3.cluster.pass_time(0.1)
+    admin = {"Authorization": f"Bearer {ADMIN}"}
+    assert s3.ask("DELETE", "/v1/buckets/ends", headers=admin, at="n2", port=API_PORT).status == 204
+    s3.cluster.until(lambda: bool(got), "the visitor has an answer")
+    assert got[0].status == 404

@@ -28,6 +28,7 @@ from dynamo.errors import (
     BadRequest,
     BucketExists,
     NoSuchBucket,
+    NotOffered,
     NotReady,
     QuorumNotMet,
     Replaced,
@@ -40,6 +41,7 @@ from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import (
     CLOSING,
@@ -116,6 +118,20 @@ class BucketCoordinator:
         if not bucket.is_there:
             raise NoSuchBucket(name)
         return bucket
+
+    def require_kept(self, bucket: Bucket) -> None:
+        """Raise `NoSuchBucket` if this node knows that a bucket was deleted since it was found."""
+        if self.table.get(bucket.name).generations_gone >= bucket.generation:
+            raise NoSuchBucket(bucket.name)
+
+    def require_version(self, version: int, needs: str) -> None:
+        """Raise `NotOffered` while a member would not heed an entry of this protocol version.
+
+        `needs` begins the error's text, as in "Mirrors need release 0.3".
+        """
+        if older := self.view.protocol.members_before(version):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"{needs} or later on all nodes. Upgrade {hosts}.")
 
     async def latest(self, name: str) -> Bucket:
         """Return the latest state of a name, also if it is deleted. Raises `QuorumNotMet`."""
