@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.errors import BucketExists, DynamoError
+from dynamo.errors import BucketExists, DynamoError, NotOffered
 from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -60,15 +60,25 @@ class Bootstrap:
         if not self.coordinator.view.joined:
             return AGAIN_S
         try:
+            if not self._is_done:
+                await self._make_all()
             if self.wanted.key_id:
-                await self._make_key(self.wanted.key_id)
-            for name in self.wanted.buckets:
-                await self._make_bucket(name)
+                await self._give_right(self.wanted.key_id)
+        except NotOffered:
+            # An upgrade waits for this node before it goes on. The key owns its buckets already.
+            self._is_done = True
+            return 10 * AGAIN_S
         except DynamoError as error:
             self._why = str(error)
             return 10 * AGAIN_S
         self._is_done = True
         return None
+
+    async def _make_all(self) -> None:
+        if self.wanted.key_id:
+            await self._make_key(self.wanted.key_id)
+        for name in self.wanted.buckets:
+            await self._make_bucket(name)
 
     async def _make_key(self, key_id: str) -> None:
         if await self._is_new(key_entry_name(key_id)):
@@ -76,6 +86,9 @@ class Bootstrap:
                 await self.keys.make(
                     key_id, None, create_buckets=True, key_id=key_id, secret=self.wanted.key_secret
                 )
+
+    async def _give_right(self, key_id: str) -> None:
+        """Let the key own all buckets. Raise `NotOffered` while a member has an older release."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # With another secret, the key may be that of somebody else who has chosen the same id.
         if self._has_wanted_key() and await self._is_new(right.entry_name):

@@ -11,6 +11,7 @@ import yaml
 
 from dynamo.config import ConfigError, load
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right
+from dynamo.kernel.wire.protocol import SPEAKS, TWIN_TRIES
 from tests.support.cluster import GossipCluster
 
 ROOT = Path(__file__).parents[3]
@@ -75,6 +76,16 @@ def test_a_start_undoes_neither_a_rotation_nor_a_revocation() -> None:
         {},
         ["bootstrap_key"],
     )
+
+
+def test_the_first_upgraded_node_is_ready_and_gives_the_right_when_all_are() -> None:
+    cluster = GossipCluster(serves=True)
+    cluster.form("n1", "n2", speaks=(SPEAKS[0], TWIN_TRIES - 1))
+    start(cluster, "n1")
+    rights = cluster.nodes["n1"].access_setup.keys.table.rights
+    assert rights() == []
+    cluster.start("n2", "n1")
+    cluster.until(lambda: rights() == [Right(ALL_BUCKETS, "a.b/c", "owner")], "it has its right")
 
 
 def configure(folder: Path, **given: str) -> Any:
