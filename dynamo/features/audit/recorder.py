@@ -131,7 +131,8 @@ class AuditLog:
 
     def _add(self, entry: AuditEntry) -> None:
         now = int(self.env.wall_clock() * _SECOND)
-        if entry.outcome == "refused" and not self._may_record_refusal(now // _SECOND):
+        is_cheap = entry.outcome == "refused" or (entry.kind, entry.key) == ("refusal", "nobody")
+        if is_cheap and not self._may_record_refusal(now // _SECOND):
             self._left_out += 1
             return
         if len(self._waiting) >= WAITING_MAX:

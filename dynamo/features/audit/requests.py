@@ -55,7 +55,9 @@ def describe_request(request: Request) -> AuditEntry:
     note, status = request.audit_note, request.code if request.startedWriting else 0
     action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
     kind: Kind = "change" if is_notable(request) else "request"
-    if 400 <= status < 500:
+    # Anybody can leave before the refusal, and must not push out the entries of real changes so.
+    is_stranger = request.access.kind == "nobody" and kind == "change"
+    if 400 <= status < 500 or (is_stranger and outcome_of(status) != "done"):
         kind = "refusal"
     elif action in _END_OF_BUCKET:
         kind = "delete"

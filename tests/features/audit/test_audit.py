@@ -140,6 +140,22 @@ def test_changes_are_recorded_and_refusals_up_to_a_limit() -> None:
     ]
 
 
+def test_strangers_cannot_fill_the_room_of_deletes_and_changes(store: Audited) -> None:
+    client, links = store.connect(), [store.cluster.link("n1", each) for each in ("n2", "n3")]
+    for link in links:
+        link.hang = True
+    client.send(request_of("DELETE", "/none"))
+    client.vanish()
+    for link in links:
+        link.hang = False
+    store.cluster.pass_time(2 - store.cluster.wall_ms() % 1000 / 1000)
+    store.send_together(*[request_of("PUT", "/none?policy")] * (REFUSALS_MAX + 7))
+    assert store.told("file=none", "kind", "outcome") == [
+        ("refusal", "unknown"),
+        *[("refusal", "failed")] * REFUSALS_MAX,
+    ]
+
+
 def test_the_answer_names_the_nodes_whose_entries_are_missing() -> None:
     store = Audited()
     store.cluster.link("n1", "n2").hang = True
