@@ -113,9 +113,9 @@ class SecretFolder:
 
     def write_rotated(self, rotated: RotatedSecrets) -> None:
         """Write the file `rotated`, and at the end of a rotation `cluster` too, as `write` does."""
-        self.write("rotated", json.dumps(msgspec.structs.asdict(rotated)) + "\n")
-        if len(rotated.secrets) == 1:
+        if len(rotated.secrets) == 1:  # First, because no start repeats a step that `rotated` has.
             self.write("cluster", f"{rotated.secrets[0]}\n")
+        self.write("rotated", json.dumps(msgspec.structs.asdict(rotated)) + "\n")
 
     def delete(self, name: str) -> None:
         """Delete a file."""

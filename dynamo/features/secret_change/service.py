@@ -79,7 +79,8 @@ class SecretChanges:
         before = _read(await self._buckets.latest(SECRET_CHANGE))
         if before is not None and before.step != DROP:
             if without:
-                await self._replace(before, msgspec.structs.replace(before, without=(*without,)))
+                hosts = tuple(dict.fromkeys((*before.without, *without)))
+                await self._replace(before, msgspec.structs.replace(before, without=hosts))
             return
         await self._require_able(without)
         present, new = self.own.present, new_secret(self._sealing.random_bytes)

@@ -43,7 +43,11 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     """
     client = session.client()
     if client.ask("GET", "/v1/secret").json()["step"] in (0, 3):
-        confirm("Change the cluster's secret? New nodes then need the new one.", yes)
+        confirm(
+            "Change the cluster's secret? Each node then has the new one in its data directory, "
+            "beside the encrypted files, and new nodes need it.",
+            yes,
+        )
     # A second try could begin a second change.
     answer = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
     until, shown = session.timing.now() + timeout, 0
@@ -77,7 +81,7 @@ def _explain_wait(state: Json) -> str:
 def _explain_end(state: Json) -> str:
     lines = [
         "The cluster has a new secret. It is in secrets/cluster in the data directory of each "
-        "node. If you keep a copy, replace it."
+        "node. Make a copy, and keep the old secret too: earlier snapshots of disks need it."
     ]
     if state["configured"]:
         lines.append(

@@ -130,6 +130,15 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
     assert cluster.part("n1").own.present.for_clients == OLD
 
 
+def test_a_node_stays_left_out_if_a_second_one_follows(
+    cluster: Rotating, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster.part("n2"), "_require_away", lambda host: None)
+    cluster.begin("n1")
+    cluster.begin("n3")
+    assert cluster.part("n2").latest.without == ("n1", "n3")
+
+
 @pytest.mark.long
 def test_a_node_that_cannot_store_the_secret_holds_the_change_up(cluster: Rotating) -> None:
     (cluster.folder / "n3/secrets/.rotated.new").mkdir(parents=True)

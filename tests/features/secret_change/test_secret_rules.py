@@ -9,8 +9,10 @@ from random import Random
 
 import pytest
 
+from dynamo.config import ConfigError
 from dynamo.config.client_certificates import client_authorities, issue_chain
 from dynamo.config.rotated_secrets import RotatedSecrets
+from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.secret_change.rules import ACCEPT, DROP, SecretChange, fingerprint, follow
 
 
@@ -36,6 +38,17 @@ def test_a_secret_that_an_operator_gives_comes_before_a_half_finished_change() -
     left_out = RotatedSecrets(("old", "new"), ("old",))
     assert left_out.apply(["new"]) == ("new",)
     assert RotatedSecrets(("new",), ("old",)).apply(["old", "next"]) == ("new", "next")
+
+
+def test_a_node_has_not_ended_a_change_until_the_file_cluster_has_the_new_secret(
+    tmp_path: Path,
+) -> None:
+    folder, using = SecretFolder(tmp_path), RotatedSecrets(("new", "old"), ("old",))
+    folder.write_rotated(using)
+    (folder.where / ".cluster.new").mkdir()
+    with pytest.raises(ConfigError):
+        folder.write_rotated(RotatedSecrets(("new",), ("old",)))
+    assert folder.read_rotated() == using
 
 
 def is_trusted(folder: Path, secrets: list[str], trusted: str) -> bool:
