@@ -89,8 +89,7 @@ class Coordinator(BucketOperations):
         If `expect` is "absent" or "present", a read quorum is asked first. This raises `FileExists`
         or `NoSuchFile` if the file is not as expected, but two writes at once may both pass. A
         `condition` is exact, and takes the place of the context (`ConditionalWrites`). Also raises
-        `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull` and
-        `BadRequest("digest_mismatch")`.
+        `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull`, and the errors of the body.
         """
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "write")
