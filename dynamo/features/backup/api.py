@@ -31,6 +31,9 @@ _ANSWERS = {200: Returned(_BYTES, "The result, for `dynamo backup`.")}
 _CHANGES = (exchange.EntriesToRestore, exchange.BucketToRestore, exchange.BucketToFinish)
 """The requests that are about more than files."""
 
+_OF_PROXIES = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
+"""Headers by which a proxy on this machine tells that its client may be on another one."""
+
 
 def _described(*errors: type[PositionExpired] | Refused) -> RouteDescription:
     return describe("Backups", body=_BYTES, answers=_ANSWERS, errors=(NoSuchBucket, *errors))
@@ -51,7 +54,8 @@ class BackupApi:
         read_query(request, NO_PARAMETERS)
         request.audit_note = AuditNote(is_change=True)
         catalog = await self.catalog.read()
-        if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
+        is_here = request.is_local() and _OF_PROXIES.isdisjoint(request.head.fields)
+        if catalog.sealing_keys and request.access.kind != "admin" and not is_here:
             raise AccessDenied(
                 "access_denied",
                 "This node asks for no admin token, so it gives the cluster's keys only to clients "

@@ -340,3 +340,11 @@ def test_only_the_admin_gets_the_secrets():
     from_afar.make_bucket()
     from_afar.put("a", x_amz_server_side_encryption="AES256")
     assert from_afar.ask("GET", "/v1/backup/catalog", port=API_PORT).status == 403
+
+
+def test_an_open_node_gives_no_secrets_to_the_client_of_a_proxy_on_its_machine() -> None:
+    store, path = S3Cluster(1), "/v1/backup/catalog"
+    store.make_key("app")
+    assert store.ask("GET", path, port=API_PORT).status == 200
+    proxied = {"X-Forwarded-For": "192.0.2.7"}
+    assert store.ask("GET", path, headers=proxied, port=API_PORT).status == 403
