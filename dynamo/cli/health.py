@@ -14,6 +14,7 @@ from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.session import Session
 from dynamo.client.threads import work_on
+from dynamo.features.codes.printing import ask_codes, unfinished_fragments
 from dynamo.features.disks.status_table import list_disks
 from dynamo.text.phrases import epoch, names, printable, span, spoken_count
 
@@ -185,7 +186,10 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
             why = why_not_ready(session.client_of(member["api"], MEMBER_ANSWER_S))
             if why:
                 return answer, printable(f"{member['name']} is not ready. {why}")
-    return answer, ""
+    try:
+        return answer, unfinished_fragments(ask_codes(session.client()))
+    except Failure as failure:
+        return answer, failure.message
 
 
 def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:

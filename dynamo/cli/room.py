@@ -19,6 +19,8 @@ def room_sentences(room: Mapping[str, Any]) -> Iterator[str]:
         return
     disks, copies = room["disks"], room["copies"]
     each = f" with {copies} copies each" if copies > 1 else ""
+    for code, fits in room.get("fits_coded", {}).items():
+        each += f", or {size(fits)} of large files coded as {code}"
     yield (
         f"Files take {size(room['used'])}, and {size(room['fits'])} more fit{each}. "
         f"The disks have {size(disks['free'])} free of {size(disks['size'])}."

@@ -136,7 +136,8 @@ class Features:
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
         # The secrets lie in the data directory of the host's first process.
-        self.disks = DiskService(kernel, (preparation.folder or config.node).data_dir)
+        data_dir = (preparation.folder or config.node).data_dir
+        self.disks = DiskService(kernel, data_dir, self.codes.forecasts)
         self.access = AccessControl(kernel, preparation, sealing)
         self.bootstrap = Bootstrap(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -187,7 +188,7 @@ class Features:
             coordinator, self.encryption.sealing, self.changes, config.cluster.name
         )
         yield BackupApi(catalog).app
-        yield CodesApi(coordinator, self.codes.plans, self.codes.status).app
+        yield CodesApi(coordinator, self.codes.plans, self.codes.status, self.codes.forecasts).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator).app
         yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app

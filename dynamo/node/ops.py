@@ -48,7 +48,9 @@ class Ops:
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
         store = RoomStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
-        room = RoomWatch(store, kernel.coordinator.totals, storage.buckets, storage.node_state)
+        self._codes = codes = features.codes.forecasts
+        totals = kernel.coordinator.totals
+        room = RoomWatch(store, totals, storage.buckets, storage.node_state, codes)
         examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
         self.self_check = SelfCheck(
             kernel, examiner, room, features.processes, features.problem_sources
@@ -70,7 +72,7 @@ class Ops:
         notices, underway = self._notices, partial(change_progress, kernel)
         yield OperatorApi(kernel, config, check, asks_for_keys=self._asks_for_keys).app
         n = config.replication.n
-        yield RingApi(view, changes, underway, env.in_thread, n, view.copy_counts).app
+        yield RingApi(view, changes, underway, env.in_thread, n, view.copy_counts, self._codes).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
         yield EventsApi(notices.events, self.streams, notices.hear_all, check.processes).app

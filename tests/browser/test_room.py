@@ -13,6 +13,13 @@ from tests.support.made_up_cluster import MadeUpCluster
 
 GB = 10**9
 HOSTILE = "<img src=x onerror=alert(1)>" + "W" * 200
+CODED = {
+    "in_use": "4+2",
+    "exact": True,
+    "coded_bytes": 600 * GB,
+    "waiting_bytes": 5 * GB,
+    "saved_bytes": 900 * GB,
+}
 
 
 def made_up_room(**changes: Any) -> dict[str, Any]:
@@ -44,6 +51,8 @@ def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     told, others = made_up_room(), Handler._told
 
     def answer(handler: Handler, parts: list[str], *more: Any) -> Any:
+        if parts == ["v1", "codes"]:
+            return {"buckets": [CODED]}
         return told if parts == ["v1", "room"] else others(handler, parts, *more)
 
     monkeypatch.setattr(Handler, "_told", answer)
@@ -75,3 +84,11 @@ def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, An
     page.wait_for_text("No files yet.")
     assert "The growth is known after the first hour." in page.text(".room")
     assert "That is without n3" in page.text(".room")
+
+
+@pytest.mark.long
+def test_the_room_tells_what_codes_save(show: Open, room: dict[str, Any]) -> None:
+    room["fits_coded"] = {"4+2": 4200 * GB}
+    page = show(MadeUpCluster(6), width=400)
+    page.wait_for_text("4.2 TB coded as 4+2")
+    assert page.text(".room-codes").startswith("600 GB are coded, which saves 900 GB on the disks.")

@@ -185,6 +185,10 @@ def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember 
         "moved_to_ideal": round(made.ratio, 3) if made.ratio is not None else None,
         "ring_version": {"now": desk.view.ring.version, "then": made.then},
         "why_not": None,
+        "fragment_bytes": 0,
+        "fragments_fit": True,
+        "notes": [],
+        "warnings": [],
     }
     assert made.moves
     assert made.bytes > 0

@@ -127,6 +127,8 @@ class Handler(BaseHTTPRequestHandler):
                 return cluster.plan(*given.popitem())
             case ["v1", "ring", bucket, *key]:
                 return cluster.where(bucket, "/".join(key))
+            case ["v1", "buckets", _, "fragments", *_]:
+                return {"in_use": "off", "versions": []}
             case ["v1", "access"]:
                 access = "open" if cluster.visitor == "everybody" else "keys"
                 return {"access": access, "client": cluster.visitor, "key": None, "s3": None}

@@ -1,4 +1,4 @@
-"""The verbs `dynamo bucket make`, `set`, `rm` and `ls`."""
+"""The verbs `dynamo bucket make`, `set`, `show`, `rm` and `ls`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from typing import Any
 import click
 
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import quoted
+from dynamo.client.node_client import NodeAnswer, quoted
 from dynamo.client.option_types import COUNT, DURATION, SIZE
 from dynamo.client.places import STORED_PATH
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
-from dynamo.client.terminal import print_table
+from dynamo.client.terminal import print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.features.codes import printing as codes
 from dynamo.text.phrases import MISSING, moment, number, printable, size, spoken_count
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
@@ -98,13 +99,14 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Make, change, delete and list buckets."""
+    """Make, change, show, delete and list buckets."""
 
 
 @command.command("make")
 @click.argument("name")
 @with_properties
 @with_versioning
+@codes.with_code
 @with_cluster
 def make(session: Session, name: str, **properties: Any) -> None:
     """Make a bucket."""
@@ -114,25 +116,30 @@ def make(session: Session, name: str, **properties: Any) -> None:
         raise Failure(
             f"There is a bucket {printable(name)} already. `dynamo bucket set` changes it."
         )
-    settings = _take_settings(properties)
+    settings, code = _take_settings(properties), codes.take_code(properties)
     if settings.get("versioning") == "on":
         properties["conflicts"] = properties["conflicts"] or "latest"
     answer = client.ask("PUT", path, body=_given(properties))
     if settings:
         client.ask("PUT", f"{path}/settings", body=settings)
-    session.print_or_say(answer, f"Bucket {printable(name)} is there.")
+    text = f"Bucket {printable(name)} is there."
+    if code:
+        done = f"{text} It has no code, which `dynamo bucket set` can give it."
+        text = _with_code(text, codes.set_code(client, path, code, done))
+    session.print_or_say(answer, text)
 
 
 @command.command("set")
 @click.argument("name", type=STORED_PATH)
 @with_properties
 @with_versioning
+@codes.with_code
 @with_cluster
 def change(session: Session, name: str, **properties: Any) -> None:
     """Change properties of a bucket. Those that are not given stay as they are."""
-    settings = _take_settings(properties)
+    settings, code = _take_settings(properties), codes.take_code(properties)
     client, path, given = session.client(), _path(name), _given(properties)
-    if not given and not settings:
+    if not (given or settings or code):
         raise click.UsageError("Say what to change, such as --n 3.")
     # Nodes of earlier releases give the default to each property that a request leaves out.
     now = client.ask("GET", path).json()
@@ -147,7 +154,44 @@ def change(session: Session, name: str, **properties: Any) -> None:
         answer = client.ask("PUT", path, body=kept | given)
     if settings:
         answer = client.ask("PUT", f"{path}/settings", body=settings)
-    session.print_or_say(answer, f"Bucket {printable(name)} is changed.")
+    text = f"Bucket {printable(name)} is changed."
+    if code:
+        done = "All but the code is changed." if given or settings else ""
+        text = _with_code(text, answer := codes.set_code(client, path, code, done))
+    elif "n" in given:  # Other copies change what a code survives.
+        coded = client.ask("GET", f"{path}/code", accept=(403, 404))
+        if coded.status == 200 and coded.json()["code"] != "off":
+            text = _with_code(text, coded)
+    session.print_or_say(answer, text)
+
+
+def _with_code(text: str, code: NodeAnswer) -> str:
+    return "\n".join([text, *map(printable, codes.code_sentences(code.json()))])
+
+
+@command.command("show")
+@click.argument("name", type=STORED_PATH)
+@with_cluster
+def show(session: Session, name: str) -> None:
+    """Show the properties of a bucket, and what its files take and survive."""
+    client, path = session.client(), _path(name)
+    answer = client.ask("GET", path)
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    bucket, coded = answer.json(), client.ask("GET", f"{path}/code", accept=(404,))
+    code = coded.json() if coded.status == 200 else None
+    rows = [
+        ("files", _about(bucket, number(bucket.get("objects")))),
+        ("size", _about(bucket, size(bucket.get("bytes")))),
+        *((key, str(bucket.get(key) or DEFAULT)) for key in ("n", "r", "w", "conflicts", "quorum")),
+        ("public", bucket.get("public") or "no"),
+        ("max", "none" if bucket.get("max_bytes") is None else size(bucket["max_bytes"])),
+        *(codes.code_facts(code) if code else ()),
+    ]
+    print_table(("BUCKET", bucket["name"]), rows)
+    if code:
+        print_text(" ".join(codes.code_sentences(code)))
 
 
 def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
@@ -188,7 +232,8 @@ def listed(session: Session) -> None:
 
 def print_buckets(session: Session) -> None:
     """Print a table of all buckets."""
-    answer = session.client().ask("GET", "/v1/buckets")
+    client = session.client()
+    answer = client.ask("GET", "/v1/buckets")
     if session.as_json:
         session.print_answer(answer)
         return
@@ -197,20 +242,21 @@ def print_buckets(session: Session) -> None:
         click.echo("There are no buckets. `dynamo bucket make NAME` makes one.", err=True)
         return
     is_exact = all(bucket.get("exact", True) for bucket in buckets)
+    coded = {c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"}
     rows = [
         (
             bucket["name"] + "/",
             _about(bucket, number(bucket.get("objects"))),
             _about(bucket, size(bucket.get("bytes"))),
             str(bucket.get("n") or "default"),
+            *[coded.get(bucket["name"], "off")] * bool(coded),
             bucket["conflicts"],
             moment(bucket["created"], session.timing.wall()),
         )
         for bucket in buckets
     ]
-    print_table(
-        ("BUCKET", "FILES", "SIZE", "COPIES", "CONFLICTS", "MADE"), rows, right="FILES SIZE"
-    )
+    head = ("BUCKET", "FILES", "SIZE", "COPIES", *["CODE"] * bool(coded), "CONFLICTS", "MADE")
+    print_table(head, rows, right="FILES SIZE")
     if not is_exact:
         click.echo(
             "~ about, because a node is away or still counts, or the bucket has many versions"

@@ -15,6 +15,7 @@ from dynamo.client.failure import NOT_THERE, WARN, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar
+from dynamo.features.codes.printing import ask_codes, unfinished_fragments
 from dynamo.text.phrases import names, printable, size, span, spoken_count
 from dynamo.text.quantities import read_number
 
@@ -27,7 +28,7 @@ STUCK_POLLS = 20
 a member may restart meanwhile."""
 
 _force = click.option(
-    "--force", is_flag=True, help="Also if fewer nodes are left than a file should have copies."
+    "--force", is_flag=True, help="Also with fewer nodes than copies, or too little room."
 )
 _member = click.argument("name", shell_complete=complete_member)
 
@@ -139,6 +140,9 @@ def replace(session: Session, name: str) -> None:
         raise Failure(
             f"{printable(name)} is up. Stop it first if another machine should take its place."
         )
+    made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
+    for warning in made.json().get("warnings", ()) if made.status == 200 else ():
+        click.echo(f"{printable(warning)}\n")
     seeds = [other["cluster"] for other in cluster["members"] if other["liveness"] == "alive"]
     quoted = {key: json.dumps(member[key], ensure_ascii=False) for key in ("name", "zone")}
     ports = {
@@ -203,29 +207,43 @@ def _confirm_plan(client: NodeClient, kind: str, name: str, force: bool, yes: bo
     if made["why_not"] and not force:
         raise Failure(_in_words_of_command(made["why_not"]))
     click.echo(_plan_text(kind, name, made), err=True)
+    if kind == "leave" and not (force or made.get("fragments_fit", True)):
+        raise Failure("The coded files would not fit. Add a node or a disk first, or use --force.")
     confirm(f"{kind.capitalize()} {printable(name)}?", yes)
 
 
 def _plan_text(kind: str, name: str, made: Json) -> str:
     """Return what a plan says, for people."""
+    coded = map(printable, [*made.get("notes", ()), *made.get("warnings", ())])
+    return "\n".join([f"{_moves_text(kind, name, made)} {_copies_text(kind, name, made)}", *coded])
+
+
+def _moves_text(kind: str, name: str, made: Json) -> str:
     moved, seconds = size(made["bytes"]), span(max(made["seconds"], 1))
     sources = {move["from"] for move in made["moves"]} - {None}
     targets = sorted({move["to"] for move in made["moves"]})
+    if made.get("fragment_bytes"):
+        fragments = size(made["fragment_bytes"])
+        return f"{moved} move in about {seconds}, {fragments} of them as fragments."
     if not targets:
-        text = "No data has to move."
-    elif kind == "join":
+        return "No data has to move."
+    if kind == "join":
         nodes = spoken_count(len(sources), "node")
-        text = f"{printable(name)} takes {moved} from {nodes} in about {seconds}."
-    elif kind in ("leave", "remove"):
+        return f"{printable(name)} takes {moved} from {nodes} in about {seconds}."
+    if kind in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
-        text = f"{names(targets)} {verb} over {moved} in about {seconds}."
-    else:
-        text = f"{moved} move in about {seconds}."
+        return f"{names(targets)} {verb} over {moved} in about {seconds}."
+    return f"{moved} move in about {seconds}."
+
+
+def _copies_text(kind: str, name: str, made: Json) -> str:
     if not made["lowest_copies"]:
         lost = f" What only {printable(name)} has will be lost." if kind == "remove" else ""
-        return f"{text} Some files have no complete copy on the nodes that are up now.{lost}"
-    copies = spoken_count(made["lowest_copies"], "copy").replace("copys", "copies")
-    return f"{text} Never fewer than {copies}. Clients notice nothing."
+        return f"Some files have no complete copy on the nodes that are up now.{lost}"
+    copies = spoken_count(made["lowest_copies"], "copy", "copies")
+    if made.get("notes") or made.get("warnings"):
+        return f"Files that are not coded never have fewer than {copies}."
+    return f"Never fewer than {copies}. Clients notice nothing."
 
 
 def _in_words_of_command(why: str) -> str:
@@ -261,3 +279,5 @@ def _follow(session: Session, name: str, advice: str) -> None:
         click.echo(f"The change goes on by itself. {advice}", err=True)
         raise
     click.echo(f"{printable(name)} is out of the ring.", err=True)
+    if fragments := unfinished_fragments(ask_codes(client), with_reason=False):
+        click.echo(f"{printable(fragments)} `dynamo wait` ends when that is done.", err=True)

@@ -21,6 +21,7 @@ from dynamo.cli.health import (
 from dynamo.cli.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
+from dynamo.features.codes.printing import ask_codes, print_codes
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
@@ -33,7 +34,7 @@ TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
 @click.command()
-@click.option("--all", "everybody", is_flag=True, help="List all nodes, webhooks and mirrors.")
+@click.option("--all", "everybody", is_flag=True, help="List all nodes, mirrors and codes.")
 @click.option("--processes", is_flag=True, help="List all nodes, and below each its processes.")
 @with_cluster
 def command(session: Session, everybody: bool, processes: bool) -> None:
@@ -43,9 +44,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     nodes that are away. PING is the time in which it answers the node that was asked, SYNC that in
     which its disk makes a write durable, and P99 that in which it answers 99 of 100 requests.
 
-    A second table has the buckets that are sent to webhooks or mirrors. The
-    exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read or
-    written, or may be lost.
+    Further tables have the buckets that are sent to webhooks or mirrors, and those with a code.
+    The exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read
+    or written, or may be lost.
     """
     client = session.client()
     answer = client.cluster()
@@ -71,6 +72,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     sent = client.ask("GET", "/v1/deliveries", accept=(404,))
     if sent.status == 200:
         print_deliveries(sent.json()["deliveries"], now, everything=everybody)
+    print_codes(ask_codes(client), everything=everybody)
     room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
     for line in room_sentences(room.json()) if room.status == 200 else ():
         print_text(line)

@@ -29,8 +29,9 @@ NEWS_S = 10.0
 def command(session: Session, timeout: float) -> None:
     """Wait until all nodes are well.
 
-    All members are then up, no node keeps writes for another one, and the ring does not change. Use
-    it after each node when you restart one after the other, as for an upgrade.
+    All members are then up, no node keeps writes for another one, the ring does not change, and
+    coded files have their fragments. Use it after each node when you restart or replace one after
+    the other, as for an upgrade.
     """
     timing, session.nodes.is_quiet = session.timing, True
     began = timing.now()

@@ -12,6 +12,7 @@ from dynamo.client.node_client import quoted
 from dynamo.client.places import STORED_PATH, read_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
+from dynamo.features.codes.printing import print_fragments
 from dynamo.text.phrases import moment, names, size, spoken_count
 
 Json = Mapping[str, Any]
@@ -21,9 +22,9 @@ Json = Mapping[str, Any]
 @click.argument("file", type=STORED_PATH, metavar="BUCKET/KEY")
 @with_cluster
 def command(session: Session, file: str) -> None:
-    """Show where the copies of a file are at this moment."""
-    place = read_file_path(file)
-    answer = session.client().ask("GET", f"/v1/ring/{quoted(place.bucket)}/{quoted(place.key)}")
+    """Show where the copies or fragments of a file are at this moment."""
+    place, client = read_file_path(file), session.client()
+    answer = client.ask("GET", f"/v1/ring/{quoted(place.bucket)}/{quoted(place.key)}")
     found = answer.json()
     replicas = found["replicas"]
     if session.as_json:
@@ -40,14 +41,27 @@ def command(session: Session, file: str) -> None:
         raise Failure(f"{place} was deleted." if deleted else f"There is no {place}.", NOT_THERE)
     if session.as_json:
         return
-    owners = found["preference"]
+    path = f"/v1/buckets/{quoted(place.bucket)}/fragments/{quoted(place.key)}"
+    # Earlier releases do not know the route, and without an owner nobody knows the fragments.
+    coded = client.ask("GET", path, accept=(404, 503))
+    large = coded.json()["versions"] if coded.status == 200 else []
+    _print_copies(found, large, session.timing.wall())
+    print_fragments(large)
+
+
+def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
+    """Print what each owner has. `large` has the versions that a code may concern."""
+    owners, replicas = found["preference"], found["replicas"]
+    is_coded = any(version["coded"] for version in large)
+    with_copy = {name.partition("/")[0] for version in large for name in version["copies"]}
     by_name = {replica["name"]: replica for replica in replicas}
     newest = max(_newest(replica) for replica in replicas if replica["versions"])
-    now = session.timing.wall()
     rows = []
     for number, name in enumerate([*owners, *(set(by_name) - set(owners))], 1):
         replica = by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
         state, about = _describe(replica, newest, now)
+        if state == "has it" and is_coded and name not in with_copy:
+            state = "has its record"
         kept = [other["name"] for other in replicas if name in other["hint_for"]]
         if kept:
             about = f"{names(kept)} {'keeps' if len(kept) == 1 else 'keep'} its copy meanwhile"

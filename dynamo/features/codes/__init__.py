@@ -10,6 +10,8 @@ It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the se
 
     service     builds the parts
     api         the routes; `status` gathers what they show
+    forecasts   what codes mean for the room, and for changes of the ring and of disks
+    printing    the options and tables of the command
     plans       the code and the holders of each bucket, as this node knows them now
     asking      asks holders for their fragments; `holding` answers, and `building` makes them
     reading     gets chunks from fragments; `finding` tells where they are; `downloads` is the seam
@@ -19,5 +21,5 @@ It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the se
     moving      the task that looks after this member's fragments, and frees those of others
     freeing     the task that frees the fragments of replaced and deleted files
     walking     what the first three tasks share
-    rules/      the setting, placement, parity and problems, without I/O
+    rules/      the setting, placement, parity, problems, forecasts and words, without I/O
 """

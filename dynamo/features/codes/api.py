@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Literal
 
 import attrs
@@ -10,6 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, NotReady, Refused, Replaced, SettingsFull
+from dynamo.features.codes.forecasts import Forecasts
 from dynamo.features.codes.messages import FragmentsReply
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.rules.placement import CodePlan
@@ -21,6 +23,12 @@ from dynamo.features.codes.rules.setting import (
     read_code,
     setting_of,
 )
+from dynamo.features.codes.rules.words import (
+    count_spare,
+    describe_code,
+    describe_file,
+    describe_risk,
+)
 from dynamo.features.codes.status import CodedTotal, CodeStatus
 from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
@@ -31,8 +39,9 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import is_id, record_key
-from dynamo.kernel.model.names import check_key, decode_bucket, decode_path
+from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
 from dynamo.text.phrases import spoken_count, spoken_names
@@ -41,6 +50,7 @@ _TRIAL: Named = {"code": about(str, "Describe this code, such as `4+2`, in place
 _OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
 
 _LESS_SAFE = Refused("code_less_safe", "The code survives less than the copies do.")
+_NO_ROOM = Refused("too_little_room", "The coded files would no longer fit.")
 _TOO_OLD = Refused("members_too_old", "A member runs a release that knows no codes.")
 
 
@@ -54,25 +64,17 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
     """The age from which a file is coded. At first it is an hour."""
 
     force: bool = False
-    """True to take a code that survives the loss of fewer machines than the copies do."""
+    """True to take a code that survives less than the copies do, or with which a disk fills."""
 
     def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
-        """Return the new setting. Raises `BadRequest` and `Refused`."""
+        """Return the new setting. Raises `BadRequest`."""
         old, copies = setting_of(properties), properties.n or default_copies
         after_s = old.after_s if self.after_s is UNSET else self.after_s
         new = read_code(old.code if self.code is UNSET else self.code, after_s)
         if new.k == 1 and self.after_s is not UNSET:
             raise BadRequest("bad_code", "Without a code no file is coded, whatever its age.")
-        if new.k == 1 or new.code == old.code:
-            return new
-        _require_fitting(new, copies)
-        if new.m < copies - 1 and not self.force:
-            raise Refused(
-                _LESS_SAFE.code,
-                f"With {new.code}, large files survive the loss of "
-                f"{spoken_count(new.m, 'machine')}. With its {copies} copies, the bucket survives "
-                f"that of {copies - 1}. If that is what you want, ask again with force.",
-            )
+        if new.code != old.code:
+            _require_fitting(new, copies)
         return new
 
 
@@ -100,7 +102,10 @@ class _Code(msgspec.Struct):
     """The full copies that a file has without a code."""
 
     needs_force: bool
-    """True if the code that is asked for survives less than the bucket's `n` copies."""
+    """True if the code that is asked for survives fewer nodes or zones than full copies."""
+
+    says: str
+    """What large files take and survive, in sentences for people."""
 
     coded_bytes: int = 0
     """The size of the files that lie in fragments."""
@@ -116,6 +121,9 @@ class _Code(msgspec.Struct):
 
     busy: bool = False
     """True while members check, make or move fragments. `saved_bytes` counts them as moved."""
+
+    checking: bool = False
+    """True until each coded file is known to have its fragments on the holders that are up."""
 
     waits_for: str = ""
     """The reason why some of that work cannot be done now."""
@@ -153,6 +161,11 @@ class _CodedVersion(msgspec.Struct):
     """The members that still have a full copy."""
 
     fragments: list[_Fragment]
+    spare: int = 0
+    """The members that its content can lose now. It is negative if it cannot be read."""
+
+    says: str = ""
+    """How it lies, in sentences for people. Empty if no code concerns it."""
 
 
 class _Fragments(msgspec.Struct):
@@ -170,14 +183,16 @@ class CodesApi:
     coordinator: Coordinator
     plans: Plans
     status: CodeStatus
+    forecasts: Forecasts
     app = ApiRoutes()
 
     @app.route("/v1/codes", methods=["GET"])
-    @describe("Cluster", answers={200: _Codes})
+    @describe("Buckets", needs="any key", answers={200: _Codes})
     async def list_codes(self, request: Request) -> Answer:
         """Get the code of each bucket that has one, and what it saves."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
+        buckets = list(filter(rights_of(request).sees, buckets))
         return json_answer(_Codes(await self._describe(buckets)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
@@ -192,8 +207,7 @@ class CodesApi:
         # An unescaped plus arrives as a space.
         setting = read_code(given["code"].replace(" ", "+"), plan.setting.after_s)
         _require_fitting(setting, plan.copies)
-        properties = found.properties.with_documents(found.revision + 1, {CODE: setting.text})
-        return json_answer(_code_json(self.plans.make(replace(found, properties=properties))))
+        return json_answer(_code_json(self._try(found, setting)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
     @describe(
@@ -202,15 +216,20 @@ class CodesApi:
         headers=RETRY,
         body=_CodeChange,
         answers={200: _Code},
-        errors=(_LESS_SAFE, _TOO_OLD, Replaced, SettingsFull),
+        errors=(_LESS_SAFE, _NO_ROOM, _TOO_OLD, Replaced, SettingsFull),
     )
     async def set_code(self, request: Request, bucket: str) -> Answer:
         """Set the erasure code of a bucket. Its large files are coded in the background."""
         name, protocol = decode_bucket(bucket), self.plans.view.protocol
         change = await read_json(request, _CodeChange, code="bad_code", what="code")
+        found = await self.coordinator.find_bucket(name)
+        copies = self.plans.records.buckets.default_copies
+        wanted = change.apply_to(found.properties, copies)
+        if wanted.code != setting_of(found.properties).code and not change.force:
+            await self._require_safe(self._try(found, wanted))
 
         def edit(properties: BucketProperties) -> dict[str, str]:
-            new = change.apply_to(properties, self.plans.records.buckets.default_copies)
+            new = change.apply_to(properties, copies)
             if new.k > 1 and not protocol.all_speak(CODED_FILES):
                 old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
                 raise Refused(_TOO_OLD.code, f"Upgrade {old} first. Codes need release 0.4.")
@@ -222,10 +241,10 @@ class CodesApi:
         return json_answer((await self._describe([changed]))[0])
 
     @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
-    @describe("Cluster", query=_OF_VERSION, answers={200: _Fragments})
+    @describe("Cluster", needs="read", query=_OF_VERSION, answers={200: _Fragments})
     async def list_fragments(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the fragments of a file, and the members that have them."""
-        coordinator, path = self.coordinator, check_key(decode_path(key.encode()))
+        coordinator, path = self.coordinator, decode_key(key)
         version_id = read_query(request, _OF_VERSION).get("version_id", "")
         if version_id and not is_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
@@ -240,7 +259,21 @@ class CodesApi:
         if not replies.keys() & self.plans.owners(plan, stored.encode()):
             raise NotReady("No owner of the file has answered.")
         versions = _versions_json(plan, stored.encode(), replies)
-        return json_answer(_Fragments(_code_in_use(plan), versions))
+        return json_answer(_Fragments(plan.in_use, versions))
+
+    def _try(self, bucket: Bucket, setting: Setting) -> CodePlan:
+        """Return the plan that a bucket would have with another setting."""
+        properties = bucket.properties.with_documents(bucket.revision + 1, {CODE: setting.text})
+        return self.plans.make(replace(bucket, properties=properties))
+
+    async def _require_safe(self, plan: CodePlan) -> None:
+        """Raise `Refused` if a new plan survives less than full copies, or would fill a disk."""
+        if plan.is_less_safe:
+            why = f"{describe_risk(plan)} If that is what you want, ask again with force."
+            raise Refused(_LESS_SAFE.code, why)
+        forecast = await self.forecasts.forecast()
+        if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
+            raise Refused(_NO_ROOM.code, f"{why} Make room first, or ask again with force.")
 
     async def _describe(self, buckets: list[Bucket]) -> list[_Code]:
         plans = [self.plans.make(bucket) for bucket in buckets]
@@ -255,12 +288,8 @@ def _require_fitting(setting: Setting, copies: int) -> None:
             "bad_code",
             f"The record that names a file's fragments has {spoken_count(copies, 'copy', 'copies')}"
             f" in this bucket, so {setting.code} could not survive the loss of "
-            f"{spoken_count(setting.m, 'machine')}. Raise n to {setting.m + 1} first.",
+            f"{spoken_count(setting.m, 'node')}. Raise n to {setting.m + 1} first.",
         )
-
-
-def _code_in_use(plan: CodePlan) -> str:
-    return Setting(plan.k, plan.spare).code
 
 
 def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
@@ -269,15 +298,17 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
         bucket=plan.bucket.name,
         code=setting.code,
         after_s=setting.after_s,
-        in_use=_code_in_use(plan),
+        in_use=plan.in_use,
         machines=len(plan.ring.hosts),
-        survives=min(plan.spare, copies - 1),
-        disk_per_byte=round(plan.terms.holders / plan.k, 2),
+        survives=plan.survives,
+        disk_per_byte=round(plan.disk_per_byte, 2),
         copies=copies,
-        needs_force=setting.k > 1 and setting.m < plan.copies - 1,
+        needs_force=plan.is_less_safe,
+        says=describe_code(plan),
     )
     if total is not None:
         code.exact, code.busy, code.waits_for = total.is_exact, total.is_busy, total.why
+        code.checking = total.is_checking
     if total is not None and plan.k > 1:
         code.coded_bytes, code.waiting_bytes = total.coded, total.waiting
         code.saved_bytes = copies * total.coded - total.stored
@@ -297,6 +328,8 @@ def _versions_json(
             shown.copies += [] if is_coded else [name]
     for (_, content), shown in versions.items():
         held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
+        shown.spare = count_spare([(k, index) for _, k, index in held], len(shown.copies))
+        shown.says = describe_file(plan, shown.spare, [k for _, k, _ in held], is_coded=shown.coded)
         for name, index in plan.holders(key).items() if held or shown.coded else ():
             there = _Fragment(host_of(name), name, plan.k, index, "there")
             if (name, plan.k, index) not in held:

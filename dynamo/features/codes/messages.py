@@ -192,11 +192,16 @@ class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
     why: str
     """The reason why this work waits, or ""."""
 
+    is_checking: bool
+    """True until the holders that are up have said yes for all its coded versions."""
+
 
 class CodingReply(PeerReply, frozen=True, tag=106):
     """The reply to `ReadCoding`."""
 
     buckets: tuple[BucketCoding, ...]
+    lacks_fragments: bool
+    """True while the member rebuilds fragments that were lost."""
 
 
 class FragmentsReply(PeerReply, frozen=True, tag=107):

@@ -34,6 +34,16 @@ class Rebuilding(Walker):
         """Return the keys of which too few fragments are left on all members together."""
         return [item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost"]
 
+    def is_checking(self, plan: CodePlan) -> bool:
+        """Return True unless the holders that are up have all fragments that can be had."""
+        walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
+        if walk is None or walk.plan.terms != plan.terms or self._members != self._healthy():
+            return True
+        items = {*self.agenda.due, *((bucket_id, k) for k in self._at_work.get(bucket_id, ()))}
+        is_due = walk.cursor is not None or walk.is_overflown or walk.due <= self.clock.seconds()
+        is_due = is_due or any(map(self.plans.view.is_healthy, walk.awaited))
+        return is_due or any(item[0] == bucket_id for item in items.difference(self.lost()))
+
     def is_restoring(self) -> bool:
         return self.is_busy()
 

@@ -11,6 +11,7 @@ from dynamo.features.codes.building import Builder
 from dynamo.features.codes.coding import Coding
 from dynamo.features.codes.downloads import CodedDownloads
 from dynamo.features.codes.finding import Finder
+from dynamo.features.codes.forecasts import Forecasts
 from dynamo.features.codes.freeing import Freeing
 from dynamo.features.codes.holding import Holder
 from dynamo.features.codes.moving import FragmentMoving
@@ -55,6 +56,7 @@ class Codes:
         self.holder = Holder(plans, self.builder, self.moving, replica.admission)
         self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
         self.status = CodeStatus(plans, self.coding, self.rebuilding, self.moving, self.holder)
+        self.forecasts = Forecasts(self.status, kernel.env.in_thread)
 
         replica.local.handlers.update(self._handlers(Finder(plans.view, records)))
         records.hooks.append(self)

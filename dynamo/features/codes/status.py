@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeVar
 
 import attrs
@@ -21,6 +21,7 @@ from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.rebuilding import Rebuilding
 from dynamo.features.codes.rules import problems
+from dynamo.features.codes.rules.forecast import fewest_spare
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.hosts import spoken_member
 from dynamo.kernel.metrics import Gauge
@@ -46,6 +47,12 @@ class CodedTotal:
     is_exact: bool
     is_busy: bool
     why: str
+    is_checking: bool
+    owned: Mapping[str, int]
+    """The size of the coded files whose records each member owns."""
+
+    lacking: frozenset[str]
+    """The members that rebuild lost fragments, of any bucket."""
 
 
 @attrs.define(eq=False)
@@ -58,22 +65,26 @@ class CodeStatus:
     moving: FragmentMoving
     holder: Holder
     _spare: dict[object, int] = attrs.field(factory=dict)
-    """Results of `problems.fewest_spare`, which looks at all partitions."""
+    """Results of `fewest_spare`, which looks at all partitions."""
 
     def describe_own(self, op: ReadCoding) -> CodingReply:
         """Answer how far this member is."""
-        return CodingReply(tuple(map(self._describe, self.coding.walks)))
+        plans = filter(None, map(self.plans.of, self.plans.watched))
+        lacks = self.holder.fewest_spare() is not None
+        return CodingReply(tuple(map(self._describe, plans)), lacks)
 
-    def _describe(self, bucket_id: bytes) -> BucketCoding:
+    def _describe(self, plan: CodePlan) -> BucketCoding:
+        bucket_id, walk = plan.bucket_id, self.coding.walks.get(plan.bucket_id)
         total, tasks = (
             self.coding.totals.get(bucket_id),
             (self.rebuilding, self.moving, self.coding),
         )
         sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
         why = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
-        is_counted = total is not None and self.coding.walks[bucket_id].cursor is None
+        is_counted = total is not None and walk is not None and walk.cursor is None
         is_busy = any(task.is_busy() for task in tasks)
-        return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], is_counted, is_busy, why)
+        state = is_counted, is_busy, why, self.rebuilding.is_checking(plan)
+        return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state)
 
     async def totals(self, plans: Iterable[CodePlan]) -> dict[bytes, CodedTotal]:
         """Return the total of each bucket by id. The part of silent members is estimated."""
@@ -81,12 +92,15 @@ class CodeStatus:
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
         replies = await self._ask(owned, ReadCoding(), CodingReply)
         share = sum(owned[name] for name in replies) / max(sum(owned.values()), 1)
-        parts: dict[bytes, list[BucketCoding]] = {}
-        for part in (part for reply in replies.values() for part in reply.buckets):
-            parts.setdefault(part.bucket_id, []).append(part)
+        parts: dict[bytes, dict[str, BucketCoding]] = {}
+        for name, reply in replies.items():
+            for part in reply.buckets:
+                parts.setdefault(part.bucket_id, {})[name] = part
+        lacking = frozenset(name for name, reply in replies.items() if reply.lacks_fragments)
         totals = {}
         for plan in plans:
-            found = parts.get(plan.bucket_id, [])
+            by_member = parts.get(plan.bucket_id, {})
+            found = by_member.values()
             seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
             totals[plan.bucket_id] = CodedTotal(
                 coded=round(sum(part.coded for part in found) / seen),
@@ -95,6 +109,9 @@ class CodeStatus:
                 is_exact=sum(part.is_counted for part in found) == len(owned),
                 is_busy=any(part.is_busy for part in found),
                 why=next((part.why for part in found if part.why), ""),
+                is_checking=bool(lacking) or any(part.is_checking for part in found),
+                owned={name: part.coded for name, part in by_member.items()},
+                lacking=lacking,
             )
         return totals
 
@@ -132,7 +149,7 @@ class CodeStatus:
             case = (plan.ring.version, plan.k, plan.spare, *away)
             if case not in self._spare:
                 self._spare = {} if len(self._spare) > 100 else self._spare
-                self._spare[case] = problems.fewest_spare(plan, away)
+                self._spare[case] = fewest_spare(plan, away)
             if self._spare[case] < plan.spare:
                 yield problems.holders_away(plan.bucket.name, away, self._spare[case])
 

@@ -219,13 +219,17 @@ class Walker(Task):
             self._walking = {i: walk for i, walk in self._walking.items() if i in self.walks}
         if now >= self._looked[0] + LOOK_S / 2 or view.revision != self._looked[1]:
             self._looked = now, view.revision
-            members = [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
+            members = self._healthy()
             for walk in self.walks.values():
                 if any(map(view.is_healthy, walk.awaited)):
                     walk.due = 0.0
                 elif members != self._members and walk.cursor != b"":
                     self.members_changed(walk)
             self._members = members
+
+    def _healthy(self) -> list[tuple[str, int]]:
+        view = self.plans.view
+        return [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
 
     async def _work_off(self, taken: dict[bytes, list[bytes]]) -> None:
         self._at_work = taken

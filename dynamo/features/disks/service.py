@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -19,6 +19,8 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, Refused
+from dynamo.features.codes.forecasts import Forecasts
+from dynamo.features.codes.rules.forecast import CodedFilesForecast
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
@@ -113,6 +115,7 @@ class DiskService:
 
     kernel: Kernel
     data_dir: Path
+    codes: Forecasts | None = None
 
     _has_recalled: bool = False
 
@@ -137,11 +140,13 @@ class DiskService:
         view, in_thread = self.kernel.cluster.view, self.kernel.env.in_thread
         self._check(asked)
         await view.refresh()
+        coded = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
+        load = await in_thread(partial(coded.load, view.ring))
         try:
             stored = await in_thread(partial(folders.read_list, self.data_dir))
             paths = filter(None, (asked.add, "/", str(self.data_dir)))
             seen = {path: await self._look_at(path) for path in paths}
-            draft = _Draft(self.kernel, self.data_dir, asked, stored, seen)
+            draft = _Draft(self.kernel, self.data_dir, asked, stored, seen, coded, load)
             made = await in_thread(draft.make_plan)
             if not asked.dry_run:
                 await in_thread(draft.store)
@@ -191,6 +196,8 @@ class _Draft:
         asked: DiskChange,
         stored: DiskList | None,
         seen: Mapping[str, Sighting],
+        coded: CodedFilesForecast,
+        load: Mapping[str, float],
     ) -> None:
         view = kernel.cluster.view
         self._data_dir, self._asked, self._stored, self._seen = data_dir, asked, stored, seen
@@ -198,7 +205,8 @@ class _Draft:
         self._copy_counts = view.copy_counts()
         self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
         self._up = {m.name: m for m in view.members() if m.liveness in HERE}
-        self._uses = {name: _use_of(m) for name, m in self._up.items() if m.disk is not None}
+        self._coded, self._load = coded, load
+        self._uses = {name: self._use_of(m) for name, m in self._up.items() if m.disk is not None}
         self._in_ring = [index_of(name) for name in view.layout.members_of(self._node)]
         self._listed = self._list_processes() if stored is None else stored
         self._unlabelled = [disk.index for disk in self._listed.disks] if stored is None else []
@@ -212,6 +220,13 @@ class _Draft:
 
     def _name(self, disk: ListedDisk) -> str:
         return member_name(self._node, disk.index)
+
+    def _use_of(self, member: MemberStatus) -> Use:
+        assert member.disk is not None
+        disk, name = member.disk, member.name
+        stored = max(member.bytes - self._coded.coded_bytes(name), 0) + round(self._load[name])
+        # Files take less than their size if they are compressed, or share their chunks.
+        return Use(disk.id or name, disk.free, min(stored, disk.size - disk.free))
 
     def _measure(self, listed: DiskList, *file_systems: str) -> DiskList:
         uses = {index_of(n): use for n, use in self._uses.items() if host_of(n) == self._node}
@@ -302,18 +317,15 @@ class _Draft:
             ring if each == ring.members else Ring(each, ring.partitions, ring.copies)
             for each in (members, with_member(members, *wanted))
         )
-        whole = self._find_whole()
-        used = plan.estimate_files(ring, whole)
-        room_before, room = (plan.find_room(each, self._uses) for each in (before, after))
+        whole, coded = self._find_whole(), self._coded
+        plain = plan.estimate_files(ring, whole)
+        used = plain + coded.size
+        room_before, room = (
+            plan.find_room(each, self._uses, plan.find_shares(each, plain, coded))
+            for each in (before, after)
+        )
         is_lost = old is not None and old.state == "lost"
-        loss = plan.describe_loss(ring, self._name(old), whole, self._copy_counts) if old else ""
-        if is_lost and loss and not self._asked.accept_loss:
-            raise Refused(
-                "last_copies",
-                f"The disk cannot hand over its data. {loss} Try to bring it back first. A copy of "
-                "its whole folder on another disk will do. Only if its files are lost for good, "
-                'send {"accept_loss": true}.',
-            )
+        loss = self._check_loss(self._name(old), whole) if old and is_lost else ""
         shrinks = room is not None and (room_before is None or room.size < room_before.size)
         if room is not None and shrinks and room.size < used and not self._asked.force:
             raise Refused(
@@ -329,14 +341,28 @@ class _Draft:
             room_before=None if room_before is None else room_before.size,
             room_after=None if room is None else room.size,
             limited_by=None if room is None else room.limited_by,
-            moved=plan.count_moves(before, after) * used // ring.partitions,
+            moved=plan.count_moves(before, after) * plain // ring.partitions
+            + coded.plan_change(before, after, whole).bytes,
             is_lost=is_lost,
-            loss=(is_lost and loss) or None,
+            loss=loss or None,
             restarts=self._stored is None,
         )
 
+    def _check_loss(self, dead: str, whole: Collection[str]) -> str:
+        """Return what may be lost with a dead disk. Raise `Refused` unless that is accepted."""
+        copies = plan.describe_loss(self._ring, dead, whole, self._copy_counts)
+        loss = f"{copies} {self._coded.describe_loss(self._ring, dead, whole)}".strip()
+        if loss and not self._asked.accept_loss:
+            raise Refused(
+                "last_copies",
+                f"The disk cannot hand over its data. {loss} Try to bring it back first. A copy of "
+                "its whole folder on another disk will do. Only if its files are lost for good, "
+                'send {"accept_loss": true}.',
+            )
+        return loss
+
     def _find_whole(self) -> dict[str, int]:
-        """Return the stored bytes of each member that is up and lacks nothing."""
+        """Return the bytes in full copies of each member that is up and lacks nothing."""
         failing = {
             member_name(name, disk.index)
             for name, member in self._up.items()
@@ -344,7 +370,7 @@ class _Draft:
             if disk.fault
         }
         return {
-            name: use.stored
+            name: max(use.stored - round(self._load[name]), 0)
             for name, use in self._uses.items()
             if name in self._up and self._up[name].refill is None and name not in failing
         }
@@ -363,10 +389,3 @@ class _Draft:
         folders.update_list(self._data_dir, change)
         if self._stored is None:
             request_restart(self._data_dir)
-
-
-def _use_of(member: MemberStatus) -> Use:
-    assert member.disk is not None
-    disk = member.disk
-    # Files take less than their size if they are compressed or coded, or share their chunks.
-    return Use(disk.id or member.name, disk.free, min(member.bytes, disk.size - disk.free))

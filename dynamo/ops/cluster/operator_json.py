@@ -163,6 +163,9 @@ class RoomJson(msgspec.Struct):
     fits: int | None
     """New files that fit, with all their copies, until the first disk is full."""
 
+    fits_coded: dict[str, int]
+    """For each erasure code in use, the large files that fit instead, once they are coded."""
+
     copies: int
     disks: DisksJson | None
     not_counted: list[str]

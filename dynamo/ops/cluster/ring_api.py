@@ -37,7 +37,8 @@ from dynamo.kernel.ring.layout.change_plan import (
 )
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
-from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.code_forecasts import CodeForecasts, Forecast, FragmentMoves
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_count, read_query
 from dynamo.runtime.worker_threads import Run
@@ -152,6 +153,18 @@ class _Plan(msgspec.Struct):
     why_not: str | None
     """Why the change would be refused now."""
 
+    fragment_bytes: int
+    """The part of `bytes` that is fragments of coded files. `moves` does not list them."""
+
+    fragments_fit: bool
+    """False if a disk lacks the room for its new fragments."""
+
+    notes: list[str]
+    """Sentences on what the change does to coded files. `lowest_copies` says nothing of these."""
+
+    warnings: list[str]
+    """Further sentences on coded files, which name a risk or a hindrance."""
+
 
 @attrs.define(eq=False)
 class RingApi:
@@ -172,6 +185,8 @@ class RingApi:
     copy_counts: Callable[[], frozenset[int]] = frozenset
     """Returns the different numbers of copies that buckets have."""
 
+    codes: CodeForecasts = attrs.field(factory=CodeForecasts)
+
     _planning: bool = False
 
     app = ApiRoutes()
@@ -189,6 +204,7 @@ class RingApi:
         change = read_change(given)
         limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
         await self.view.refresh()
+        coded = await self.codes.forecast()
         layout, members = layout_of(self.view), {m.name: m for m in self.view.members()}
         words = {name: str(member.liveness) for name, member in members.items()}
         # A node that runs already has told how many processes it has.
@@ -199,10 +215,12 @@ class RingApi:
         alive = {m.name for m in wanted if m.name not in words or words[m.name] in HERE}
         alive |= {name for name, word in words.items() if word in HERE}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        held, ring = _held(members.values()), self.view.ring
+        held, ring = _held(members.values(), coded or Forecast()), self.view.ring
         rates, least = _rates(self.underway()), min(self.copy_counts(), default=None)
-        made = await self._compute_plan(
-            lambda: plan(
+        why = why_not(change, layout, words, self.copies, self.view.name)
+
+        def compute() -> _Plan:
+            made = plan(
                 ring,
                 wanted,
                 alive=alive,
@@ -212,9 +230,13 @@ class RingApi:
                 restoring=restoring,
                 copies_least=least,
             )
-        )
-        why = why_not(change, layout, words, self.copies, self.view.name)
-        return json_answer(_plan_json(made, why))
+            fragments = FragmentMoves()
+            if coded is not None:
+                after = Ring(wanted, ring.partitions, ring.copies)
+                fragments = coded.plan_change(ring, after, alive - restoring)
+            return _plan_json(made, why, fragments, rates)
+
+        return json_answer(await self._compute_plan(compute))
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
@@ -276,7 +298,7 @@ class RingApi:
         content = _StartedChange("Success", node, layout.version, layout.stage, detail)
         return json_answer(content, 202)
 
-    async def _compute_plan(self, work: Callable[[], ChangePlan]) -> ChangePlan:
+    async def _compute_plan(self, work: Callable[[], _Plan]) -> _Plan:
         """Compute a plan outside the reactor's thread. Raise `Overloaded` if one is being computed.
 
         The computation cannot be stopped. It counts until it ends, also if its client has left.
@@ -284,11 +306,11 @@ class RingApi:
         if self._planning:
             raise Overloaded("queue for ring plans")
         self._planning = True
-        waiting: Deferred[ChangePlan] = Deferred()
+        waiting: Deferred[_Plan] = Deferred()
         self.in_thread(work).addBoth(self._planned, waiting)
         return await waiting
 
-    def _planned(self, result: Any, waiting: Deferred[ChangePlan]) -> None:
+    def _planned(self, result: Any, waiting: Deferred[_Plan]) -> None:
         self._planning = False
         waiting.callback(result)
 
@@ -377,14 +399,16 @@ def _joiner(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
     return RingMember(name, zone, known.weight if known is not None else NEWCOMER.weight)
 
 
-def _held(members: Iterable[MemberStatus]) -> dict[str, Held]:
-    """Return how much data members hold, as they report it.
+def _held(members: Iterable[MemberStatus], coded: Forecast) -> dict[str, Held]:
+    """Return how much data members hold in full copies, as they report it.
 
     Members that are down are left out, because their numbers are old. So are members that still
     recover a lost disk, because they hold less than their share.
     """
     return {
-        m.name: Held(m.objects, m.bytes) for m in members if m.liveness in HERE and m.refill is None
+        m.name: Held(m.objects, max(m.bytes - coded.coded_bytes(m.name), 0))
+        for m in members
+        if m.liveness in HERE and m.refill is None
     }
 
 
@@ -401,7 +425,7 @@ def _rates(underway: RingChangeStatus) -> Rates:
     return Rates(inf, measured) if measured > 0 else ASSUMED_RATES
 
 
-def _plan_json(made: ChangePlan, why: str | None) -> _Plan:
+def _plan_json(made: ChangePlan, why: str | None, fragments: FragmentMoves, rates: Rates) -> _Plan:
     ratio = made.ratio
     return _Plan(
         moves=[
@@ -409,14 +433,18 @@ def _plan_json(made: ChangePlan, why: str | None) -> _Plan:
             for m in made.moves
         ],
         more=made.moved - len(made.moves),
-        bytes=made.bytes,
+        bytes=made.bytes + fragments.bytes,
         lowest_copies=made.lowest_copies,
-        seconds=made.seconds,
+        seconds=round(made.seconds + fragments.most_bytes / rates.bytes, 1),
         moved_share=round(made.moved_share, 6),
         ideal_share=round(made.ideal_share, 6),
         moved_to_ideal=None if ratio is None else round(ratio, 3),
         ring_version=_RingVersions(made.now, made.then),
         why_not=why,
+        fragment_bytes=fragments.bytes,
+        fragments_fit=fragments.fit,
+        notes=list(fragments.notes),
+        warnings=list(fragments.warnings),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -21,6 +21,7 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
     RoomSampleJson,
 )
+from dynamo.ops.code_forecasts import CodeForecasts
 from dynamo.ops.room.rules import DAY_S, MemberDisk, find_capacity
 from dynamo.ops.room.store import RoomStore, usable_bytes
 from dynamo.text.moments import timestamp
@@ -42,6 +43,7 @@ class RoomWatch:
     totals: BucketTotals
     buckets: BucketTable
     node_state: NodeState
+    codes: CodeForecasts = attrs.field(factory=CodeForecasts)
 
     _largest: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
     """The buckets as they were last counted, by name, the largest first."""
@@ -91,7 +93,9 @@ class RoomWatch:
         view, history = self.totals.view, self.store.history
         await view.refresh()
         used = await self._count() if view.joined else None
-        now, disks = self.store.wall_clock(), list(self._disks())
+        by_code, plain = await self.codes.shares(), self._shares()
+        coded = {code: find_capacity(self._disks(shares)) for code, shares in by_code.items()}
+        now, disks = self.store.wall_clock(), list(self._disks(plain))
         capacity = find_capacity(disks)
         growth = None if used is None else history.growth(now, used)
         told = {disk.node for disk in disks}
@@ -99,6 +103,7 @@ class RoomWatch:
         return RoomJson(
             used=used,
             fits=None if capacity is None else capacity.fits,
+            fits_coded={code: each.fits for code, each in coded.items() if each is not None},
             copies=self._copies(),
             disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
             not_counted=[host for host in self._hosts() if host not in told],
@@ -122,13 +127,16 @@ class RoomWatch:
     def _hosts(self) -> list[str]:
         return hosts_of(member.name for member in self.totals.view.ring.members)
 
-    def _disks(self) -> Iterator[MemberDisk]:
-        """Yield the disks of the members of the ring that tell of theirs."""
+    def _shares(self) -> dict[str, float]:
+        """Return for each member of the ring the part of all files of which it has a copy."""
+        ring = self.totals.view.ring
+        owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
+        whole, copies = max(sum(owned.values()), 1), self._copies()
+        return {name: copies * count / whole for name, count in owned.items()}
+
+    def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
+        """Yield the disks of the members that have a share, if they tell of theirs."""
         view = self.totals.view
-        owned = {
-            member.name: view.ring.partitions_owned(member.name) for member in view.ring.members
-        }
-        whole = max(sum(owned.values()), 1)
         members = view.members()
         # A process that is away has its part on the disk of which the others tell.
         of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
@@ -136,14 +144,14 @@ class RoomWatch:
             of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
         for member in members:
             disk = member.disk or of_hosts.get(host_of(member.name))
-            if disk is not None and member.name in owned:
+            if disk is not None and member.name in shares:
                 yield MemberDisk(
                     node=host_of(member.name),
                     id=disk.id,
                     size=disk.size,
                     free=usable_bytes(disk),
                     bytes_per_day=disk.bytes_per_day,
-                    share=self._copies() * owned[member.name] / whole,
+                    share=shares[member.name],
                 )
 
     async def count_for_metrics(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import accumulate
 
 import attrs
 import msgspec
@@ -91,13 +92,44 @@ class CodePlan:
         """Return the number of holders that a file can lose."""
         return self.terms.holders - self.k
 
+    @property
+    def in_use(self) -> str:
+        """Return the code that the ring allows, as people write it."""
+        return Setting(self.k, self.spare).code
+
+    @property
+    def survives(self) -> int:
+        """Return the number of hosts that a file can lose. It needs its record too."""
+        return min(self.spare, self.copies - 1)
+
+    def zones_survived(self) -> tuple[int, int]:
+        """Return the number of zones that a coded file can lose, and a file with full copies."""
+        sizes = Counter({host_of(m.name): m.zone for m in self.ring.members}.values())
+        # The ranking takes the zones in turn, and so spreads the holders as evenly as it can.
+        turns = sorted((turn, zone) for zone, size in sizes.items() for turn in range(size))
+        held = Counter(zone for _, zone in turns[: self.terms.holders])
+        lost = accumulate(sorted(held.values(), reverse=True))
+        copies = min(self.copies, len(sizes)) - 1
+        return min(sum(count <= self.spare for count in lost), copies), copies
+
+    @property
+    def is_less_safe(self) -> bool:
+        """Return True if the code that is asked for survives fewer hosts or zones than copies."""
+        coded, copied = self.zones_survived()
+        return self.setting.k > 1 and (self.setting.m < self.copies - 1 or coded < copied)
+
+    @property
+    def disk_per_byte(self) -> float:
+        """Return the room that each byte of a very large file takes."""
+        return self.terms.holders / self.k
+
     def holders(self, key: bytes) -> dict[str, int]:
         """Return the holders of a key in the order of their fragments, each with its index."""
         partition = self.ring.partition(self.bucket_id, key)
         members = self.ring.owners(partition, self.terms.holders)
         if self.k == 1:
             return dict.fromkeys(members, 0)
-        return {name: index for index, name in enumerate(_arrange(partition, members))}
+        return {name: index for index, name in enumerate(arrange(partition, members))}
 
     def is_own(self, name: str, key: bytes, k: int, index: int) -> bool:
         """Return True if a member is the holder of a fragment."""
@@ -111,7 +143,7 @@ class CodePlan:
 
 
 @lru_cache(maxsize=8192)
-def _arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
+def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
     """Return the members in the order of their fragments.
 
     All pairs of host and index are taken in the order of a hash, if both are still free. So most

@@ -4,20 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.hosts import hosts_of
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
 
 MISSING = "fragments_missing"
 NAMES_MAX = 3
-
-
-def fewest_spare(plan: CodePlan, away: Collection[str]) -> int:
-    """Return how many more holders the worst partition can lose while these members are away."""
-    ring, gone = plan.ring, set(away)
-    holders = (ring.owners(at, plan.terms.holders) for at in range(ring.partitions))
-    return plan.spare - max(len(gone.intersection(each)) for each in holders)
 
 
 def holders_away(bucket: str, away: Collection[str], spare: int) -> Problem:

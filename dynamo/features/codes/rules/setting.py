@@ -60,7 +60,7 @@ def read_code(text: str, after_s: int = AFTER_S) -> Setting:
         raise BadRequest(
             "bad_code",
             f"A code is K+M, such as 4+2, or `off`. K is the number of data fragments, from 2 to "
-            f"{K_MAX}. M is the number of machines that may be lost, 1 or {M_MAX}.",
+            f"{K_MAX}. M is the number of nodes that may be lost, 1 or {M_MAX}.",
         )
     return Setting(int(found[1]), int(found[2]), after_s)
 

@@ -1,8 +1,8 @@
 // Where each copy of the open file is, asked from the nodes themselves every few seconds.
 import {html, nothing} from "./vendor/lit-html.js";
-import {encodeKey, get} from "./api.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
+import {fragmentLists, hasOnlyRecord, locate} from "./file_fragments.js";
 import {fileRing} from "./ring.js";
 
 const ASK_MS = 3000;
@@ -16,11 +16,10 @@ const known = {told: null, error: ""};
  */
 export async function followCopies(bucket, key, signal, changed) {
   Object.assign(known, {told: null, error: ""});
-  const path = `v1/ring/${encodeURIComponent(bucket)}/${encodeKey(key)}`;
   while (!signal.aborted) {
     if (!document.hidden) {
       try {
-        const told = await get(path, {signal});
+        const told = await locate(bucket, key, {signal});
         const before = known.told;
         Object.assign(known, {told, error: ""});
         if (before && versionsOf(before) !== versionsOf(told)) return changed();
@@ -40,9 +39,9 @@ function versionsOf({replicas}) {
 
 /**
  * Return a sentence for each node that should have a copy, and for others that have one, as a list of
- * `{name, state, text, keeper}`. `told` is the answer of `/v1/ring/BUCKET/KEY`.
+ * `{name, state, text, keeper}`. `told` is the answer of `locate`.
  */
-export function describeCopies({preference, replicas}) {
+export function describeCopies({preference, replicas, large}) {
   const byName = new Map(replicas.map(replica => [replica.name, replica]));
   const newest = new Set();
   for (const {versions} of replicas) for (const {id} of versions) newest.add(id);
@@ -60,6 +59,7 @@ export function describeCopies({preference, replicas}) {
       return {name, state: "away", text, keeper};
     }
     const has = replica.versions.filter(({id}) => newest.has(id)).length;
+    if (has === newest.size && has && hasOnlyRecord({large}, name)) return {name, state: "has", text: "has its record"};
     if (has === newest.size && has) return {name, state: "has", text: has > 1 ? `has ${has === 2 ? "both" : `all ${has}`} versions` : "has it"};
     if (isDeleted({replicas})) return {name, state: "late", text: "has no current version"};
     const text = replica.versions.length ? "has an older version, and gets the new one" : "has no copy yet";
@@ -89,7 +89,8 @@ export function copies() {
 export const ringOf = told =>
   (cluster.ring ? fileRing({ring: cluster.ring, members: cluster.members, ...told}) : nothing);
 
-/** Return the owners of a file as a list, each with what it has. */
+/** Return the owners of a file as a list, each with what it has, and then the holders of its fragments. */
 export const holders = told => html`<ol class="holders">${describeCopies(told).map(({name, state, text, keeper}, at) => html`<li>
   <i class=${state === "has" ? "" : "none"}>${at + 1}</i>
-  <span><b>${name}</b> ${text}${keeper ? html`; <b>${keeper}</b> keeps its copy meanwhile` : nothing}</span></li>`)}</ol>`;
+  <span><b>${name}</b> ${text}${keeper ? html`; <b>${keeper}</b> keeps its copy meanwhile` : nothing}</span></li>`)}</ol>
+  ${fragmentLists(told)}`;

@@ -6,6 +6,7 @@ import {movedShare} from "./cluster_ring.js";
 import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
 import {planChange} from "./ring_change.js";
+import {hasCodedFiles} from "./room.js";
 
 const RANKS = ["bad", "warn", "note"];
 /** What is drawn in the circle before the headline. */
@@ -100,6 +101,6 @@ function well() {
   const nodes = cluster.members.length;
   const copies = Math.min(cluster.ring?.copies ?? 0, nodes);
   const means = nodes === 1 ? "One node has the only copy of each file. Copies appear when more nodes join."
-    : copies > 1 ? `${count(nodes)} nodes have ${count(copies)} copies of each file.` : `${count(nodes)} nodes are up.`;
+    : copies > 1 ? `${count(nodes)} nodes have ${count(copies)} copies of each file${hasCodedFiles() ? ", or its fragments" : ""}.` : `${count(nodes)} nodes are up.`;
   return {severity: "well", says: "All is well.", means};
 }

@@ -1,5 +1,6 @@
-// A small ring that shows where the copies of one file are.
+// A small ring that shows where the copies or fragments of one file are.
 import {nothing, svg} from "./vendor/lit-html.js";
+import {signOf, wordsOf} from "./file_fragments.js";
 import {NAMED_MAX, bands, byName, colourOf, curve, point, sector, shortName, spread} from "./ring_shapes.js";
 
 const SHAPE = {outer: 114, depth: 34};
@@ -15,10 +16,12 @@ const NODE = 16;
  * @param {number} file.partition
  * @param {string[]} file.preference the owners of the file
  * @param {object[]} file.replicas from the answer of `/v1/ring/BUCKET/KEY`, as the two before
+ * @param {object[]} file.large its versions that a code concerns. Of a coded one the fragments are drawn.
  */
-export function fileRing({ring, members, partition, preference, replicas}) {
+export function fileRing({ring, members, partition, preference, replicas, large}) {
   const turn = (partition + 0.5) / ring.partitions;
-  const copies = copiesOf(replicas, preference);
+  const coded = large.find(version => version.coded);
+  const copies = coded ? holdersOf(coded.fragments) : copiesOf(replicas, preference);
   const known = members.length > NAMED_MAX ? [] : members.map(member => member.name);
   const names = [...new Set([...known, ...copies.map(copy => copy.name)])].sort(byName);
   const places = spread(names, names.length > 8 ? 60 : 52);
@@ -45,6 +48,10 @@ function copiesOf(replicas, preference) {
   });
 }
 
+/** Return the holders of fragments as `copiesOf` returns copies. Old fragments are left out. */
+const holdersOf = fragments => fragments.filter(({state}) => state !== "moving").map(fragment => ({
+  name: fragment.node, number: signOf(fragment), state: fragment.state === "there" ? "here" : fragment.state, fragment}));
+
 const WORDS = {
   here: copy => `${copy.name} has copy ${copy.number}`,
   missing: copy => `${copy.name} does not have copy ${copy.number} yet`,
@@ -52,7 +59,7 @@ const WORDS = {
   "stands-in": copy => `${copy.name} keeps a copy for ${copy.for.join(" and ")}`,
 };
 
-const said = copies => `${copies.map(copy => WORDS[copy.state](copy)).join("; ")}.`;
+const said = copies => `${copies.map(copy => (copy.fragment ? `${copy.name} ${wordsOf(copy.fragment)}` : WORDS[copy.state](copy))).join("; ")}.`;
 
 function placesOf(ring, partition) {
   const slots = Math.min(SLOTS, ring.owners.length);

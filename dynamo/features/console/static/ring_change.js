@@ -75,6 +75,8 @@ function draw() {
     <p>${EFFECTS[kind](name)}</p>
     ${plan ? facts(plan) : error ? nothing : html`<p class="dim" role="status">Making a plan…</p>`}
     ${plan?.lowest_copies === 0 ? html`<p class="notice bad">Some files have no complete copy on the nodes that are up now.${kind === "remove" ? ` What only ${name} has will be lost.` : ""}</p>` : nothing}
+    ${plan?.notes?.map(note => html`<p class="wrap">${note}</p>`)}
+    ${plan?.warnings?.map(warning => html`<p class="notice bad wrap">${warning}</p>`)}
     ${why ? html`<p class="notice">${why}${why.endsWith(".") ? "" : "."}</p>` : nothing}
     ${error ? html`<p class="notice bad" role="alert">${error}</p>` : nothing}
     ${kind === "remove" ? replacement(name) : nothing}
@@ -85,7 +87,7 @@ function draw() {
 const facts = plan => html`<dl class="facts">
   <div><dt>To copy</dt><dd>${size(plan.bytes)}</dd></div>
   <div><dt>Takes about</dt><dd>${duration(plan.seconds)}</dd></div>
-  <div><dt>Copies of each file meanwhile</dt><dd>${plan.lowest_copies} or more</dd></div>
+  <div><dt>Copies of each file ${plan.notes?.length || plan.warnings?.length ? "that is not coded" : "meanwhile"}</dt><dd>${plan.lowest_copies} or more</dd></div>
 </dl>`;
 
 /** Return how to put a new machine in the place of a dead one. */

@@ -13,8 +13,13 @@ const WIDTH = 600;
 const HEIGHT = 72;
 
 let told = null;
+/** The buckets whose code is in use. */
+let coded = [];
 let error = null;
 let isDue = true;
+
+/** Return true if some files lie in fragments, as far as the card knows. */
+export const hasCodedFiles = () => coded.some(bucket => bucket.coded_bytes);
 
 /** Return the card. While it is shown, it asks the node again from time to time. */
 export function roomCard() {
@@ -25,14 +30,18 @@ export function roomCard() {
   const why = error?.message ?? (told ? "The node does not know the room yet." : "Loading…");
   return html`<section class="card room" aria-labelledby="room-title">
     <div class="card-head"><h2 id="room-title">Room</h2>${isKnown ? outlook() : nothing}</div>
-    ${isKnown ? html`${usage()}<div class="room-parts">${buckets()}${growth()}</div>` : html`<p class="dim">${why}</p>`}
+    ${isKnown ? html`${usage()}${codes()}<div class="room-parts">${buckets()}${growth()}</div>` : html`<p class="dim">${why}</p>`}
   </section>`;
 }
 
 async function refresh() {
   isDue = false;
   try {
-    told = await get("v1/room", {signal: AbortSignal.timeout(FRESH_MS)});
+    const signal = AbortSignal.timeout(FRESH_MS);
+    const room = await get("v1/room", {signal});
+    const hasCodes = Object.keys(room.fits_coded ?? {}).length;
+    coded = hasCodes ? (await get("v1/codes", {signal})).buckets.filter(bucket => bucket.in_use !== "off") : [];
+    told = room;
     error = null;
   } catch (caught) {
     error = caught;
@@ -68,11 +77,19 @@ function usage() {
     end += width;
     return svg`<rect class=${kind} x=${`${start}%`} width=${`${width}%`} height="100%"></rect>`;
   });
-  return html`<p class="room-sum"><b>${size(used)}</b> used <span class="dim">·</span> <b>${size(fits)}</b> more fit</p>
+  return html`<p class="room-sum"><b>${size(used)}</b> used <span class="dim">·</span> <b>${size(fits)}</b> more fit${
+      Object.entries(told.fits_coded ?? {}).map(([code, bytes]) => html`, or <b>${size(bytes)}</b> coded as ${code}`)}</p>
     <svg class="room-bar" height="10" aria-hidden="true">${pieces}</svg>
-    <p class="dim">${copies > 1 ? `Each file has ${copies} copies.` : ""} The disks have ${size(disks.free)} free of ${size(disks.size)}.
+    <p class="dim">${copies > 1 ? `Each file ${coded.length ? "that is not coded " : ""}has ${copies} copies.` : ""} The disks have ${size(disks.free)} free of ${size(disks.size)}.
       ${missing.length ? `That is without ${names(missing)}, whose room is not known now.` : ""}
       ${error ? html`<span class="warn">These numbers may be old. ${error.message}</span>` : nothing}</p>`;
+}
+
+function codes() {
+  if (!coded.length) return nothing;
+  const sum = name => size(coded.reduce((bytes, bucket) => bytes + bucket[`${name}_bytes`], 0));
+  return html`<p class="dim room-codes">${coded.every(({exact}) => exact) ? "" : "About "}${sum("coded")} are coded, which saves ${sum("saved")} on the disks.
+    ${coded.some(bucket => bucket.waiting_bytes) ? `${sum("waiting")} wait to be coded.` : ""}</p>`;
 }
 
 function buckets() {

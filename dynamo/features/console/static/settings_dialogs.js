@@ -7,7 +7,7 @@ import {properties, propertyFields} from "./bucket_properties.js";
 import {now} from "./cluster_state.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
-import {days, files, size} from "./format.js";
+import {days, duration, files, size} from "./format.js";
 import {guessBytes, sizeText, wholeField, wholeOf} from "./number_fields.js";
 
 const GB = 1e9;
@@ -20,6 +20,8 @@ export const OPEN = {
   read: ["Anybody with the address of a file", "Whoever knows or guesses the name of a file can read it."],
   list: ["Anybody", "Whoever reaches a node can list and read all files."],
 };
+/** The ages from which files may be coded, in seconds. */
+const AGES = [0, 3600, 86400, 7 * 86400, 30 * 86400];
 const METHODS = {read: ["GET", "HEAD"], write: ["GET", "HEAD", "PUT", "POST"], all: ["GET", "HEAD", "PUT", "POST", "DELETE"]};
 
 const putSettings = (bucket, settings) => post(`${pathOf(bucket.name)}/settings`, settings, "PUT");
@@ -194,6 +196,49 @@ export function encryption(bucket, changed) {
       : "They stay as they are. To encrypt one, upload it again."),
     save: () => putSettings(bucket, {encryption: !isOn}),
   });
+}
+
+/** Return when files are coded, in words. */
+export const ageWords = seconds => (seconds ? `when they are ${{3600: "an hour", 86400: "a day"}[seconds] ?? duration(seconds)} old` : "at once");
+
+export function code(bucket, changed) {
+  const [present, path] = [bucket.code, `${pathOf(bucket.name)}/code`];
+  const first = {state: "on", code: present.code === "off" ? "4+2" : present.code, after: present.after_s};
+  const wanted = fields => (fields.state === "on" ? fields.code.replaceAll(" ", "") : "off");
+  /** What the node says of the code in the form. `needsForce` also follows a refusal for lack of room. */
+  let trial = {code: null};
+  const look = async mine => {
+    if (mine !== trial) return;
+    const asked = get(`${path}?${new URLSearchParams({code: mine.code})}`);
+    Object.assign(mine, await asked.then(told => ({told, needsForce: told.needs_force && told.code !== present.code}), error => ({error})));
+    dialog.draw();
+  };
+  const form = fields => {
+    if (wanted(fields) !== trial.code) setTimeout(look, trial.code === null ? 0 : PAUSE_MS, (trial = {code: wanted(fields)}));
+    const isOff = fields.state === "off";
+    return html`${choice("state", "on", "on", "Keep large files in fragments", "Files above 1 MiB take less room. Programs use them as before.")}
+      ${present.code === "off" ? nothing : choice("state", "off", "on", "Keep full copies", "They are rebuilt faster, and more of them outlive a disaster.")}
+      <label ?hidden=${isOff}>The code, as K+M: a file is cut into K fragments, and M nodes may be lost
+        <input name="code" value=${first.code} autocomplete="off" spellcheck="false"></label>
+      <label ?hidden=${isOff}>Code files <select name="after">${[...new Set([...AGES, first.after])].sort((a, b) => a - b).map(age =>
+        html`<option value=${age} ?selected=${age === first.after}>${ageWords(age)}</option>`)}</select></label>
+      <div class="effect trial" role="status"><b>On this cluster</b>
+        <p class=${trial.error || trial.told?.needs_force ? "warn" : ""}>${trial.told?.says ?? trial.error?.message ?? "Asking the node…"}</p></div>
+      ${trial.needsForce ? html`<label class="choice"><input type="checkbox" name="force"><span><b>I accept the risk</b></span></label>` : nothing}`;
+  };
+  const effect = ({state}) => {
+    if (state === "off") return `They get their full copies back in the background, which takes about ${size(present.saved_bytes)} more on the disks.`;
+    if (trial.told?.in_use === "off") return "They keep or get full copies until the cluster has the nodes for a code.";
+    return "The large ones are coded in the background, and keep what they have until all fragments are safe. If more nodes are lost than the code survives, far more files are gone than with full copies.";
+  };
+  const save = async fields => {
+    const change = {code: wanted(fields), force: Boolean(fields.force), ...(fields.state === "on" && {after_s: Number(fields.after)})};
+    await post(path, change, "PUT").catch(error => {
+      trial.needsForce ||= ["code_less_safe", "too_little_room"].includes(error.code);
+      throw new Error(error.message.replace("ask again with force", "accept the risk above"));
+    });
+  };
+  const dialog = ask(changed, {title: "Erasure code", first, form, effect, save});
 }
 
 export function copies(bucket, changed) {

@@ -12,6 +12,7 @@ import * as change from "./settings_dialogs.js";
 import {addMirror, addWebhook, removeMirror, removeWebhook} from "./target_dialogs.js";
 
 export const title = "Settings";
+const FOLLOW_MS = 5000;
 
 /** `bucket` has the properties and the settings together. It is null until the node has told them. */
 let known = {name: null};
@@ -25,15 +26,29 @@ async function read() {
   try {
     const path = pathOf(mine.name);
     // A policy may deny the owner the webhooks. The other settings are still shown.
-    const [properties, settings, webhooks, {mirrors}] = await Promise.all([
-      get(path), get(`${path}/settings`), get(`${path}/webhooks`).catch(() => null), get("v1/mirrors")]);
-    Object.assign(mine, {bucket: {...properties, ...settings, webhooks, mirrors: mirrors.filter(({bucket}) => bucket === mine.name)}, error: ""});
+    const [properties, settings, webhooks, {mirrors}, code] = await Promise.all([
+      get(path), get(`${path}/settings`), get(`${path}/webhooks`).catch(() => null), get("v1/mirrors"), readCode(mine)]);
+    Object.assign(mine, {bucket: {...properties, ...settings, code, webhooks, mirrors: mirrors.filter(({bucket}) => bucket === mine.name)}, error: ""});
     askAgain();
   } catch (error) {
     mine.error = error.message;
   }
   redraw();
   keepFocus();
+}
+
+/** Return the bucket's code, or null if the node knows none. While it has one, follow its progress. */
+async function readCode(mine) {
+  const code = await get(`${pathOf(mine.name)}/code`).catch(() => mine.bucket?.code ?? null);
+  clearTimeout(mine.timer);
+  if (code?.checking || (code && code.code !== "off")) {
+    mine.timer = setTimeout(async () => {
+      if (mine !== known || !mine.bucket) return;
+      mine.bucket.code = await readCode(mine);
+      redraw();
+    }, FOLLOW_MS);
+  }
+  return code;
 }
 
 /** Return the page for the bucket that the address names. */
@@ -47,7 +62,7 @@ export function show([name = ""]) {
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, webhooks, mirrors].map(part => part(bucket))}</div>`
+    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => part(bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
 }
@@ -152,6 +167,19 @@ const encryption = ({encryption: isOn}) => setting(
 const copies = ({n, conflicts}) => setting(
   {name: "Copies", term: "In this cluster", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
   explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));
+
+function erasureCode({code}) {
+  if (!code) return nothing;
+  const [isOn, isInUse] = [code.code !== "off", code.in_use !== "off"];
+  const bytes = name => `${code.exact ? "" : "about "}${size(code[`${name}_bytes`])}`;
+  const state = !isOn ? "Off" : code.in_use === code.code ? code.code : `${code.code}, for now ${isInUse ? code.in_use : "full copies"}`;
+  return setting({name: "Erasure code", term: "Less disk", state, isOn, button: isOn ? "Change…" : "Switch on…", open: change.code}, html`
+    <p class=${isInUse && code.needs_force ? "warn" : "dim"}>${code.says} ${isOn ? "" : "With a code, large files can take half the room."}</p>
+    ${isInUse ? explained(`Files above 1 MiB are coded ${change.ageWords(code.after_s)}.
+      Coded: ${bytes("coded")}. Waiting: ${bytes("waiting")}. Saved on the disks: ${bytes("saved")}.`) : nothing}
+    ${code.checking ? explained(isInUse ? "Fragments are being checked, rebuilt or moved." : "Any coded files get their copies back.") : nothing}
+    ${code.waits_for ? html`<p class="warn wrap">${code.waits_for}</p>` : nothing}`);
+}
 
 const EVENT_WORDS = {"s3:ObjectCreated:*": "stored", "s3:ObjectRemoved:*": "deleted"};
 

@@ -1,8 +1,8 @@
 // Where the copies of one file are, asked from each of them.
 import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
-import {encodeKey, get} from "./api.js";
 import {holders, isDeleted, ringOf} from "./file_copies.js";
+import {locate} from "./file_fragments.js";
 import {readable} from "./file_names.js";
 import {day, size} from "./format.js";
 
@@ -38,13 +38,10 @@ export function show([bucket, ...parts]) {
 async function ask() {
   const {id, bucket, key} = found;
   if (document.hidden || id === null) return;
-  const answer = await read(bucket, key).then(told => ({told}), error => ({error: error.message}));
+  const answer = await locate(bucket, key).then(told => ({told}), error => ({error: error.message}));
   if (found.id === id) found = {id, bucket, key, ...answer};
   redraw();
 }
-
-// This is async, so that it also rejects for a name that no browser can ask for.
-const read = async (bucket, key) => get(`v1/ring/${encodeURIComponent(bucket)}/${encodeKey(key)}`);
 
 function copies(told, bucket, parts) {
   const folder = [bucket, ...parts.slice(0, -1)].map(encodeURIComponent).join("/");

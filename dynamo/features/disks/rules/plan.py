@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 import attrs
 
+from dynamo.features.codes.rules.forecast import CodedFilesForecast
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
@@ -23,28 +24,41 @@ class Room:
     limited_by: str
 
 
-def find_room(ring: Ring, uses: Mapping[str, Use]) -> Room | None:
+def find_room(ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]) -> Room | None:
     """Return the room of a ring, or None if that of no member is known.
 
-    `uses` is by member. A disk that is away counts with its size.
+    `uses` and `shares` are by member. A disk that is away counts with its size.
     """
     room: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
     for use in uses.values():
         room[use.file_system] += use.stored
-    owned: Counter[str] = Counter()
+    taken: dict[str, float] = {}
     hosts: dict[str, str] = {}
     for member in ring.members:
         if member.name in uses or member.size:
             where = uses[member.name].file_system if member.name in uses else member.name
             room.setdefault(where, member.size + RESERVED_BYTES)
-            owned[where] += ring.partitions_owned(member.name)
+            taken[where] = taken.get(where, 0.0) + shares[member.name]
             hosts[where] = host_of(member.name)
     rooms = [
-        (max(room[where] - RESERVED_BYTES, 0) * ring.partitions // count, hosts[where])
-        for where, count in owned.items()
-        if count
+        (int(max(room[where] - RESERVED_BYTES, 0) / share), hosts[where])
+        for where, share in taken.items()
+        if share
     ]
     return Room(*min(rooms)) if rooms else None
+
+
+def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, float]:
+    """Return the room that each member needs for a byte of files such as the present ones.
+
+    `plain` is the size of those that have full copies.
+    """
+    load, total = coded.load(ring), plain + coded.size
+    copied = plain / total if total else 1.0
+    return {
+        name: copied * ring.partitions_owned(name) / ring.partitions + load[name] / max(total, 1)
+        for name in (member.name for member in ring.members)
+    }
 
 
 def estimate_files(ring: Ring, stored: Mapping[str, int]) -> int:

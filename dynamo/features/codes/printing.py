@@ -1,0 +1,159 @@
+"""The options, tables and sentences about codes that several verbs of the command share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import click
+
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.option_types import Quantity
+from dynamo.client.terminal import print_table, print_text
+from dynamo.text.phrases import names, size, span, spoken_count
+from dynamo.text.quantities import read_duration
+
+Json = Mapping[str, Any]
+
+ROWS_MAX = 10
+"""Buckets that are listed unless all are wanted."""
+
+_STATES = {"there": "has it", "missing": "lacks it", "away": "is away", "moving": "hands it over"}
+
+
+def _read_code(text: str) -> str:
+    if not re.fullmatch(r"[0-9]+\+[0-9]+", code := "".join(text.split())):
+        raise ValueError("is no code; write it like 4+2")
+    return code
+
+
+def _read_age(text: str) -> int:
+    return 0 if text == "0" else round(read_duration(text))
+
+
+def with_code(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options for the code of a bucket."""
+    for option in (
+        click.option(
+            "--force",
+            is_flag=True,
+            help="Take a code although it survives less than the copies, or may fill a disk.",
+        ),
+        click.option(
+            "--code-after",
+            type=Quantity("time", _read_age),
+            metavar="TIME",
+            help="Code a file when it is so old. At first this is 1h.",
+        ),
+        click.option(
+            "--code",
+            type=Quantity("code", _read_code, "off"),
+            metavar="K+M",
+            help="Keep files above 1 MiB in K+M fragments, of which any M may be lost, such as "
+            "4+2. `off` brings full copies back.",
+        ),
+    ):
+        verb = option(verb)
+    return verb
+
+
+def take_code(options: dict[str, Any]) -> dict[str, Any]:
+    """Take the options of `with_code` out of `options`, and return the change that they ask for."""
+    code, after, force = (options.pop(name) for name in ("code", "code_after", "force"))
+    if force and code is None:
+        raise click.UsageError("--force only goes with --code.")
+    change = {"code": code, "after_s": after, "force": force or None}
+    return {name: value for name, value in change.items() if value is not None}
+
+
+def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> NodeAnswer:
+    """Change the code of the bucket at `path`. `done` says what the verb has changed before."""
+    try:
+        return client.ask("PUT", f"{path}/code", body=change)
+    except Failure as failure:
+        why = failure.message.replace("ask again with force", "add --force")
+        if failure.code == "no_such_route":
+            why = "This node runs a release without codes. Upgrade all nodes first."
+        text = f"{done} {why}".strip()
+        raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
+
+
+def ask_codes(client: NodeClient) -> list[Json]:
+    """Return the buckets that have or had a code. Earlier releases know none."""
+    answer = client.ask("GET", "/v1/codes", accept=(404,))
+    return list(answer.json()["buckets"]) if answer.status == 200 else []
+
+
+def code_name(code: Json) -> str:
+    """Return the code that is asked for, and the one in use if it differs."""
+    asked, in_use = str(code["code"]), code["in_use"]
+    return asked if asked == in_use else f"{asked}, for now {in_use}"
+
+
+def code_sentences(code: Json) -> Iterator[str]:
+    """Yield what a bucket's code does, and how far it is."""
+    yield code["says"]
+    if code["in_use"] != "off":
+        when = f"when they are {span(code['after_s'])} old" if code["after_s"] else "at once"
+        yield f"Files above 1 MiB are coded {when}."
+    elif code["checking"]:
+        yield "Any coded files get their copies back. `dynamo wait` ends when they have."
+    if code["waits_for"]:
+        yield code["waits_for"]
+
+
+def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
+    """Print a table of the buckets with a code, the largest first."""
+    wanted = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
+    wanted.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
+    shown = wanted if everything else wanted[:ROWS_MAX]
+    if shown:
+        head = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
+        print_table(head, list(map(_row, shown)), right="CODED WAITING SAVED")
+    if more := len(wanted) - len(shown):
+        print_text(f"{spoken_count(more, 'more bucket has', 'more buckets have')} a code (--all).")
+    if sentence := unfinished_fragments(codes):
+        print_text(sentence)
+
+
+def code_facts(code: Json) -> list[tuple[str, str]]:
+    """Return the code of a bucket and its bytes, each with a name."""
+    return [("code", code_name(code)), *(_sizes(code).items() if code["in_use"] != "off" else ())]
+
+
+def _row(code: Json) -> tuple[str, ...]:
+    survives = spoken_count(code["survives"], "node")
+    return code["bucket"], code_name(code), survives, *_sizes(code).values()
+
+
+def _sizes(code: Json) -> dict[str, str]:
+    about = "" if code["exact"] else "~"
+    return {name: about + size(code[f"{name}_bytes"]) for name in ("coded", "waiting", "saved")}
+
+
+def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
+    """Return a sentence if coded files may still lack fragments, or ""."""
+    if not (unchecked := [code for code in codes if code["checking"]]):
+        return ""
+    buckets = names([code["bucket"] for code in unchecked])
+    why = unchecked[0]["waits_for"] if with_reason else ""
+    return f"Fragments in {buckets} are still being checked, rebuilt or moved. {why}".strip()
+
+
+def print_fragments(versions: Sequence[Json]) -> None:
+    """Print how the large versions of a file lie, each with a table of its fragments."""
+    for version in versions:
+        if version["says"]:
+            print_text(version["says"], start=f"{version['id']}: " if len(versions) > 1 else "")
+        rows = [(_name(f), f["member"], _STATES[f["state"]]) for f in version["fragments"]]
+        if rows:
+            print_table(("FRAGMENT", "NODE", "STATE"), rows)
+
+
+def _name(fragment: Json) -> str:
+    k, index = fragment["k"], fragment["index"]
+    if k == 1:
+        return "full copy"
+    return f"data {index + 1} of {k}" if index < k else f"parity {'PQ'[index - k]}"
