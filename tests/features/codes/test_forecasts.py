@@ -10,6 +10,7 @@ import pytest
 
 from dynamo.features.codes.rules.forecast import CodedFilesForecast, Free
 from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.features.codes.rules.problems import holders_away
 from dynamo.features.codes.rules.setting import CODE, read_code
 from dynamo.features.codes.rules.words import count_spare, describe_code
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
@@ -118,6 +119,12 @@ def test_to_give_up_a_member_says_what_is_left(
     moves = forecast.plan_change(plan.ring, ring_of("aaaaa"), whole)
     assert words in (moves.warnings or moves.notes)[-1]
     assert bool(forecast.describe_loss(plan.ring, "n6", whole)) == bool(lacking)
+
+
+def test_a_dead_disk_is_no_reason_to_remove_its_node() -> None:
+    problem = holders_away("b", ["n1/2"], 1)
+    assert not any(remedy.command for remedy in problem.do)
+    assert holders_away("b", ["n1/2", "n3", "n3/1"], 0).do[-1].command == "dynamo ring remove n3"
 
 
 def test_the_room_of_disks_is_for_files_such_as_the_present_ones() -> None:

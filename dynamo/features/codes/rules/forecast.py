@@ -14,8 +14,8 @@ import attrs
 
 from dynamo.features.codes.rules.placement import CodePlan, arrange
 from dynamo.features.codes.rules.setting import OFF
-from dynamo.features.codes.rules.words import describe_zones
-from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.features.codes.rules.words import describe_zones, name_away
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 from dynamo.ops.code_forecasts import Forecast, FragmentMoves
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
@@ -84,7 +84,7 @@ class CodedFilesForecast(Forecast):
         going = [m.name for m in before.members if not after.has_member(m.name)]
         down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
         if groups and down and any(name in whole for name in going):
-            waits = f"Fragments are handed over only when all is well with {_hosts(down)}."
+            waits = f"Fragments are handed over only when all is well with {name_away(down)}."
             warnings.append(waits)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
@@ -100,7 +100,7 @@ class CodedFilesForecast(Forecast):
             if group.now.k > 1 and others:
                 return (
                     f"Coded files in {group.buckets} may be lost with it, because their "
-                    f"fragments on {_hosts(others - {dead})} are away or incomplete too."
+                    f"fragments on {name_away(others - {dead})} are away or incomplete too."
                 )
         return ""
 
@@ -201,14 +201,10 @@ def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
         )
     if spare == 0:
         return (
-            f"Without {_hosts(away)}, coded files in {group.buckets} have no fragment to spare. "
+            f"Without {name_away(away)}, coded files in {group.buckets} have no fragment to spare. "
             "Until they are rebuilt, one more lost disk loses files."
         )
     return (
-        f"Without {_hosts(away)}, too few fragments are left of coded files in {group.buckets}. "
-        "Bring those nodes back first, or these files are lost."
+        f"Without {name_away(away)}, too few fragments are left of coded files in {group.buckets}. "
+        "Bring them back first, or these files are lost."
     )
-
-
-def _hosts(members: Iterable[str]) -> str:
-    return spoken_names(hosts_of(sorted(members)))

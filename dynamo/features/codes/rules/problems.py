@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from dynamo.features.codes.rules.words import name_away
 from dynamo.kernel.hosts import hosts_of
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
+from dynamo.text.phrases import spoken_count, spoken_size
 
 MISSING = "fragments_missing"
 NAMES_MAX = 3
@@ -14,15 +15,15 @@ NAMES_MAX = 3
 
 def holders_away(bucket: str, away: Collection[str], spare: int) -> Problem:
     """Return the problem of a bucket whose holders are partly down."""
-    hosts = hosts_of(sorted(away))
-    says = f"Fragments of the coded files in bucket {bucket!r} are on {spoken_names(hosts)}, "
+    hosts = [host for host in hosts_of(sorted(away)) if host in away]
+    says = f"Fragments of the coded files in bucket {bucket!r} are on {name_away(away)}, "
     says += "and out of reach."
-    start = Remedy(f"Start {spoken_names(hosts)} again.")
-    remove = Remedy(
-        "If a node is gone for good, remove it. Its fragments are then rebuilt on the others.",
-        f"dynamo ring remove {hosts[0]}",
-    )
-    remedies = (start, remove) if spare >= 0 else (start,)  # Without it, files would be lost.
+    start = Remedy(f"Bring {name_away(away)} back.")
+    give_up = Remedy("If a disk is dead for good, replace it. Its fragments are then rebuilt.")
+    if hosts:
+        text = "Remove each node that is gone for good. Its fragments are then rebuilt."
+        give_up = Remedy(text, f"dynamo ring remove {hosts[0]}")
+    remedies = (start, give_up) if spare >= 0 else (start,)  # Without it, files would be lost.
     return Problem(MISSING, "warn" if spare > 0 else "bad", bucket, says, _means(spare), remedies)
 
 

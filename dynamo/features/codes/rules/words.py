@@ -6,7 +6,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.text.phrases import spoken_count
+from dynamo.kernel.hosts import host_of, spoken_member
+from dynamo.text.phrases import spoken_count, spoken_names
 
 
 def describe_code(plan: CodePlan) -> str:
@@ -60,6 +61,12 @@ def describe_risk(plan: CodePlan) -> str:
         f"With {asked.code}, large files survive the loss of {spoken_count(asked.m, 'node')}. "
         f"With its {copies} copies, the bucket survives that of {copies - 1}."
     )
+
+
+def name_away(members: Collection[str]) -> str:
+    """Return members that are away as part of a sentence. A host that runs is not named as such."""
+    named = {host_of(name) if host_of(name) in members else spoken_member(name) for name in members}
+    return spoken_names(named)
 
 
 def _nodes(count: int) -> str:
