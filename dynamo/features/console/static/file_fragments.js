@@ -13,7 +13,8 @@ export async function locate(bucket, key, options) {
   const told = await get(`v1/ring/${name}/${file}`, options);
   if (!told.replicas.some(({versions}) => versions.some(({size}) => size > CHUNK))) return {...told, large: []};
   const {versions} = await get(`v1/buckets/${name}/fragments/${file}`, options).catch(error => {
-    if (error.status === 404) return {versions: []}; // An older node knows no codes.
+    // An older node knows no codes, and without an owner nobody knows the fragments.
+    if ([404, 503].includes(error.status)) return {versions: []};
     throw error;
   });
   return {...told, large: versions.filter(({says}) => says)};
