@@ -44,17 +44,20 @@ class Asker:
     share: float = 1.0
     """The lowest share of time that a holder allowed in the last round."""
 
+    full: set[str] = attrs.field(factory=set)
+    """The holders that had no room. They are asked first, lest the others fill up in vain."""
+
     async def ask(
         self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
     ) -> list[Verdict]:
-        """Ask all holders that are up, and return a verdict for each file."""
-        holders = [plan.holders(file.key) for file in files]
+        """Ask the holders that are up, and return a verdict for each file."""
+        holders = [plan.holders(file.key).keys() for file in files]
         away = [self.plans.away(names) for names in holders]
-        asked: dict[tuple[str, bool], list[int]] = {}
-        for at, names in enumerate(holders):
-            for name in names.keys() - away[at]:
-                asked.setdefault((name, bool(away[at])), []).append(at)
+        first = [(names & self.full).difference(away[at]) for at, names in enumerate(holders)]
         answers: list[dict[Answer, list[str]]] = [{} for _ in files]
+
+        def is_hindered(at: int) -> bool:
+            return bool(away[at] or answers[at].keys() - {"yes"})
 
         async def ask_holder(name: str, is_sparing: bool, places: list[int]) -> None:
             some = tuple([files[at] for at in places])
@@ -64,7 +67,12 @@ class Asker:
                 answers[at].setdefault(answer, []).append(why)
 
         self.share = 1.0
-        await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
+        for turn in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
+            asked: dict[tuple[str, bool], list[int]] = {}
+            for at, names in enumerate(turn):
+                for name in () if frees and is_hindered(at) else names:
+                    asked.setdefault((name, is_hindered(at)), []).append(at)
+            await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
         return [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
 
     async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
@@ -88,6 +96,7 @@ class Asker:
         if not isinstance(reply, KeepReply) or len(reply.answers) != len(op.files):
             raise PeerBroke(name, "did not answer about fragments")
         self.share = min(self.share, reply.share)
+        (self.full.add if reply.is_full else self.full.discard)(name)
         return reply
 
 

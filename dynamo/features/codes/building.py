@@ -14,9 +14,9 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock, DeferredSemaphore
 
-from dynamo.errors import DynamoError, NotReady, StorageFull
+from dynamo.errors import DynamoError, MissingChunks, NotReady, StorageFull
 from dynamo.features.codes.parity import make_parity
-from dynamo.features.codes.reading import FragmentReader, Readers
+from dynamo.features.codes.reading import FileLost, FragmentReader, Readers
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
@@ -24,6 +24,7 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.chunk_uses import OWN_WORK
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.protocol import CODED_FILES
@@ -62,7 +63,10 @@ class Build:
 
     sizes: list[int] = attrs.field(factory=list)
     error: DynamoError | None = None
+    """The reason why its last slice has failed."""
+
     is_over: bool = False
+    is_stored: bool = False
     turn: DeferredLock = attrs.field(factory=DeferredLock)
 
     @property
@@ -85,6 +89,9 @@ class Builder:
     """Called with each build whose row is stored."""
 
     built: int = 0
+    is_full: bool = False
+    """True from a fragment that had no room until the next one is stored."""
+
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
     _begun: int = 0
     _full_until: float = 0.0
@@ -97,29 +104,36 @@ class Builder:
             raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
         self._begun += 1
         reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
-        build = self.builds[row] = Build(plan, row, fragment, reader, b"fragment %d" % self._begun)
+        upload = OWN_WORK + b"%d" % self._begun
+        build = self.builds[row] = Build(plan, row, fragment, reader, upload)
         return build
 
     async def advance(self, build: Build, until: float) -> None:
-        """Go on with a build until this time. If it fails, it ends with an `error`."""
-        build.asked_at = self.readers.clock.seconds()
+        """Go on with a build until this time. It outlasts holders that do not answer."""
+        clock = self.readers.clock
+        build.asked_at = clock.seconds()
         async with build.turn, self._slots:
             try:
-                while not build.is_over and self.readers.clock.seconds() < until:
+                while not build.is_over and clock.seconds() < until:
+                    build.error = None
                     await (self._store(build) if build.is_complete else self._make_next(build))
             except DynamoError as error:
                 build.error = error
                 if isinstance(error, StorageFull):
-                    self._full_until = self.readers.clock.seconds() + FULL_S
-            if build.error is not None or not build.made:
+                    self.is_full, self._full_until = True, clock.seconds() + FULL_S
+                is_passing = isinstance(error, MissingChunks) and not isinstance(error, FileLost)
+                if build.is_complete or not is_passing:
+                    self._end(build)
+            if not build.made:
                 self._end(build)
 
     def drop_unwanted(self) -> None:
-        """Give up the builds that nobody asks for any more, and those under old terms."""
+        """Give up the builds that nobody asks for any more, and those for another holder."""
         oldest, plans = self.readers.clock.seconds() - IDLE_S, self.readers.plans
         for build in list(self.builds.values()):
-            is_current = plans.are_current(build.plan.bucket_id, build.plan.terms)
-            if not build.turn.locked and (build.asked_at < oldest or not is_current):
+            plan, each = plans.of(build.plan.bucket_id), build.fragment
+            is_own = plan is not None and plan.is_own(plans.view.name, each.key, each.k, each.index)
+            if not build.turn.locked and (build.asked_at < oldest or not is_own):
                 self._end(build)
 
     async def make_chunk(self, reader: FragmentReader, fragment: Fragment, number: int) -> bytes:
@@ -167,7 +181,7 @@ class Builder:
         await self.records.submit_versions((plan.bucket_id, fragment.key), record.versions, [], job)
         self.built += 1
         self.records.free(self.records.uses.end_upload(build.made, build.upload))
-        build.made = []
+        build.made, build.is_stored, self.is_full = [], True, False
         self._end(build)
         for watcher in self.watchers:
             watcher(build)

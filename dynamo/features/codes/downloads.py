@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import attrs
 
 from dynamo.errors import MissingChunks
 from dynamo.features.codes.reading import FragmentReader, Readers, RecentChunks
+from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkOrigin
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.record import RecordId, Version
@@ -21,6 +22,8 @@ class CodedDownloads:
 
     readers: Readers
     recent: RecentChunks
+    is_in_place: Callable[[CodePlan], bool] = lambda plan: False
+    """Returns True if no fragment here has to move. Then those of others likely have not either."""
 
     def origin(
         self, record_id: RecordId, version: Version, copies: ChunkOrigin
@@ -29,10 +32,13 @@ class CodedDownloads:
         if not (version.coded or record_id[0] in plans.watched):
             return copies, ()
         reader, plan = FragmentReader(self.readers, record_id, self.recent), plans.of(record_id[0])
-        if not version.coded or plan is None or plan.k == 1:
+        if not version.coded or plan is None:
             return _Copies(copies, reader), ()
         holders = list(plan.holders(record_id[1]))
-        return _Fragments(holders[: plan.k], reader, copies), holders
+        keepers = holders if self.is_in_place(plan) else plans.near(*record_id)
+        if plan.k == 1:
+            return _Copies(copies, reader), keepers
+        return _Fragments(holders[: plan.k], reader, copies), keepers
 
 
 @attrs.define(eq=False)

@@ -7,6 +7,7 @@ fragment under the asker's terms, and that no purge which began before can delet
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -16,19 +17,25 @@ from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.messages import Answer, CodedFile, KeepFragments, KeepReply
 from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
-from dynamo.features.codes.reading import FileLost
+from dynamo.features.codes.reading import FileLost, FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.rules.setting import M_MAX
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.records import fragment_rows
+from dynamo.runtime.outcomes import all_results
 
 SLICE_S = 1.0
 """Seconds for which one request makes a holder work."""
 
 SHORT_S = 15.0
 """Seconds for which it counts as a problem that a file was found with too few fragments."""
+
+
+FRESH_S, FRESH_MAX = 3600.0, 10_000
+"""Seconds after which a fragment is read again before anything is freed for it, and the number of
+fragments for which that is remembered."""
 
 
 @attrs.define(eq=False)
@@ -39,6 +46,9 @@ class _Question:
     index: int
     row: bytes
     is_stored: bool = False
+    chunks: tuple[bytes, ...] = ()
+    """The chunks of a fragment that was stored before."""
+
     other_rows: list[bytes] = attrs.field(factory=list)
     """The other fragments that this member has of the same content."""
 
@@ -58,6 +68,12 @@ class Holder:
     _short: dict[int, float] = attrs.field(factory=dict)
     """For each number of spare fragments, when a file with so few was last rebuilt."""
 
+    _fresh: dict[bytes, tuple[float, float]] = attrs.field(factory=dict)
+    """For rows, how many of their chunks were written or read lately, and when."""
+
+    def __attrs_post_init__(self) -> None:
+        self.builder.watchers.append(lambda build: self._note_fresh(build.row, inf))
+
     def fewest_spare(self) -> int | None:
         """Return the lowest number of spare fragments of the files that this member is rebuilding,
         or None if it rebuilds none."""
@@ -69,11 +85,19 @@ class Holder:
         plan, records = self._require_terms(op), self.plans.records
         questions = [self._question(plan, file) for file in op.files]
         await records.preloader.call(partial(self._look, op, questions))
-        await self._build(plan, op, [each for each in questions if not each.is_stored])
+        until = self.builder.readers.clock.seconds() + SLICE_S
+        missing = [each for each in questions if not each.is_stored]
+        if op.is_sparing:
+            await all_results(self._spare(op, each) for each in missing if each.other_rows)
+        await self._build(plan, op, [each for each in missing if each.answer != "waits"])
+        for each in questions if op.frees else ():
+            await self._read_back(each, until)
         await self._confirm(op, [each for each in questions if each.is_stored])
         why = next((each.why for each in questions if each.answer == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
-        return KeepReply(tuple([each.answer for each in questions]), why, share)
+        return KeepReply(
+            tuple([each.answer for each in questions]), why, share, self.builder.is_full
+        )
 
     def _require_terms(self, op: KeepFragments) -> CodePlan:
         plan, view = self.plans.of(op.bucket_id), self.plans.view
@@ -96,15 +120,46 @@ class Holder:
             prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
             each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
             fragment = fragment_rows.read_sound_row(view, each.row)
-            each.is_stored = fragment is not None
-            if fragment is not None and op.frees and records.missing_chunks(fragment.own_chunks):
+            if fragment is not None:
+                each.is_stored, each.chunks = True, fragment.own_chunks
+            if op.frees and records.missing_chunks(each.chunks):
                 each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
+
+    async def _spare(self, op: KeepFragments, question: _Question) -> None:
+        """Let a second fragment of a file wait, unless the next loss would be one too many."""
+        file = question.file
+        if file.chunks and question.row not in self.builder.builds:
+            reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
+            if await reader.has_spare(file.chunks[0]):
+                question.answer = "waits"
+
+    async def _read_back(self, question: _Question, until: float) -> None:
+        """Read the chunks of an old fragment until this time. Only the last read allows a yes."""
+        view, clock, row = self.plans.view, self.builder.readers.clock, question.row
+        while question.answer != "no":
+            done, at = self._fresh.get(row, (0, -inf))
+            done = done if clock.seconds() < at + FRESH_S else 0
+            if done >= len(question.chunks):
+                return
+            if clock.seconds() >= until:
+                question.is_stored = False
+                return
+            try:
+                await view.replica(view.name).read_chunk(question.chunks[int(done)])
+                self._note_fresh(row, done + 1)
+            except DynamoError as error:
+                question.answer, question.why = "no", str(error)
+
+    def _note_fresh(self, row: bytes, done: float) -> None:
+        if self._fresh.pop(row, None) is None and len(self._fresh) >= FRESH_MAX:
+            del self._fresh[next(iter(self._fresh))]
+        self._fresh[row] = done, self.builder.readers.clock.seconds()
 
     async def _build(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
         clock = self.builder.readers.clock
         work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
         for each in questions:
-            each.build = self._find_build(plan, op, each)
+            each.build = self._find_build(plan, each)
             if each.build is not None:
                 work.ask(each.row, Deferred.fromCoroutine(self.builder.advance(each.build, until)))
         await work.wait(SLICE_S)
@@ -114,18 +169,16 @@ class Holder:
             error, spare = each.build.error, each.build.reader.spare
             if error is not None:
                 each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
-            each.is_stored = each.build.is_over and error is None
+            each.is_stored = each.build.is_stored
             if not op.frees and spare is not None and 0 <= spare < min(plan.spare, M_MAX):
                 self._short[spare] = clock.seconds()
 
-    def _find_build(self, plan: CodePlan, op: KeepFragments, question: _Question) -> Build | None:
+    def _find_build(self, plan: CodePlan, question: _Question) -> Build | None:
         """Return the build of a missing fragment. If there can be none, note the answer."""
         file, build = question.file, self.builder.builds.get(question.row)
         if build is not None:
             return build
-        if op.is_sparing and question.other_rows:
-            question.answer, question.why = "no", "A holder is down."
-        elif not file.chunks:
+        if not file.chunks:
             question.answer = "list"
         else:
             fragment = Fragment(file.key, file.chunks, plan.k, question.index)

@@ -21,13 +21,14 @@ CHORES = Lane(1)
 Content = tuple[bytes, bytes, bytes]
 """A bucket id, the key of a record, and the id of a content that it has or had."""
 
-Answer = Literal["yes", "later", "list", "lost", "no"]
+Answer = Literal["yes", "later", "list", "lost", "waits", "no"]
 """The answer of a holder about one file:
 
 - `yes`: its fragment is committed;
 - `later`: it is making the fragment, and goes on when it is asked again;
 - `list`: it needs the list of the chunks;
 - `lost`: all members have answered, and too little is left of the file;
+- `waits`: it has another fragment, and makes no second one while none could be freed;
 - `no`: it cannot make the fragment now.
 """
 
@@ -54,7 +55,8 @@ class KeepFragments(PeerRequest, frozen=True, tag=100):
     """True if the sender frees something after a yes from all holders."""
 
     is_sparing: bool = False
-    """True if a holder is down. Nothing can be freed then, so nobody makes a second fragment."""
+    """True if a holder is down or full. Nothing can be freed then, so a second fragment is made
+    only of a file that has none to spare."""
 
     def payload_bytes(self) -> int:
         return sum(len(file.key) + (DIGEST_BYTES + 2) * len(file.chunks) for file in self.files)
@@ -138,6 +140,9 @@ class KeepReply(PeerReply, frozen=True, tag=100):
 
     share: float = 1.0
     """The share of time, from 0 to 1, that background work may use on the peer."""
+
+    is_full: bool = False
+    """True if the peer's disk has refused its last fragment."""
 
 
 class Stripe(msgspec.Struct, frozen=True, array_like=True):

@@ -131,6 +131,13 @@ class FragmentReader:
                     await self._try_everybody(lacking[0], have)
         return [have[digest] for digest in digests]
 
+    async def has_spare(self, digest: bytes) -> bool:
+        """Return True if the file with this chunk could lose another of the members that are up."""
+        plans = self.shared.plans
+        near = plans.near(*self.record_id)
+        await self._search(digest, set(near).difference(plans.away(near)), SEARCH_S)
+        return self.spare is not None and self.spare > 0
+
     async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
         """Get a chunk with all members and all patience, or raise."""
         plans, timeout = self.shared.plans, self.shared.timeout

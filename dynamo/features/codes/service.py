@@ -60,6 +60,7 @@ class Codes:
 
         replica.local.handlers.update(self._handlers(Finder(plans.view, records)))
         records.hooks.append(self)
+        downloads.is_in_place = self.moving.is_through
         background.add(*self.tasks)
         background.corruption_repair.rebuilders.append(self.moving)
         background.transfer.kept_data.append(self.moving)

@@ -36,6 +36,9 @@ LOOK_S, REST_S = 1.0, 3600.0
 RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
 """Seconds until a file is tried again: at first, after many failures, and if it is lost."""
 
+TROUBLES_MAX, TROUBLED_S = 1000, 300.0
+"""Failed items that stay on the agenda, and the seconds until a walk looks for further ones."""
+
 AGENDA_MAX = 50_000
 BATCH = 32
 PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
@@ -119,6 +122,7 @@ class Walker(Task):
 
     _walking: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
     _at_work: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
+    _has_retried: bool = attrs.field(default=False, init=False)
     _known: object = attrs.field(default=None, init=False)
     _members: object = attrs.field(default=None, init=False)
     _looked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
@@ -155,7 +159,10 @@ class Walker(Task):
             return False
         self._notice_changes()
         now = self.clock.seconds()
-        is_due = self.agenda.first(now) is not None
+        first = self.agenda.first(now)
+        # Items that fail again and again take turns with the walks.
+        is_due = first is not None and not (self._has_retried and first in self.troubles)
+        self._has_retried = False
         for walk in () if is_due or self._walking else self.walks.values():
             if walk.due <= now:
                 self.begin_walk(walk)
@@ -166,8 +173,9 @@ class Walker(Task):
             if walk.cursor is not None:
                 self._walking[bucket_id] = walk  # The other buckets have their turn first.
             return True
+        self._has_retried = first in self.troubles
         await self._work_off(self.agenda.take(now))
-        return is_due
+        return first is not None
 
     def add(self, item: Item, due: float = 0.0) -> None:
         """Put an item on the agenda. If that is full, a later walk finds it."""
@@ -257,6 +265,9 @@ class Walker(Task):
             if (walk := self.walks.get(item[0])) is not None:
                 walk.why = verdict.why
                 walk.awaited.update(verdict.awaited)
+        elif len(self.troubles) >= TROUBLES_MAX:
+            if (walk := self.walks.get(item[0])) is not None:
+                walk.why, walk.due = verdict.why, min(walk.due, self.clock.seconds() + TROUBLED_S)
         else:
             self.troubles[item] = failures + 1, verdict
             most_s = LOST_S if verdict.word == "lost" else RETRY_MAX_S

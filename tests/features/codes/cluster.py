@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 from blake3 import blake3
 from msgspec.structs import replace
 
+from dynamo.errors import StorageFull
 from dynamo.features.codes.rules.setting import CODE, read_code
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.records import fragment_rows
@@ -85,6 +88,20 @@ class CodedCluster(TestCluster):
             node.view.layout = before.layout
         self.heal()
         self.compare_all()
+
+    @contextmanager
+    def filled(self, name: str) -> Iterator[None]:
+        """Let the disk of a node refuse all chunks."""
+        full = self.nodes[name].chunks
+        usual = type(full).write
+
+        def write(chunks: Any, *given: Any, **named: Any) -> Any:
+            if chunks is full:
+                raise StorageFull("The disk is full.")
+            return usual(chunks, *given, **named)
+
+        with patch.object(type(full), "write", write):
+            yield
 
     def holders(self, key: str = "k") -> list[str]:
         """Return the holders of a key, in the order of their fragments."""

@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from dynamo.errors import MissingChunks, StorageFull
+from dynamo.errors import MissingChunks
 from dynamo.features.codes import building, finding, holding, walking
 from dynamo.features.codes.messages import FindChunks
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
@@ -248,27 +248,71 @@ def test_nobody_makes_a_second_fragment_while_a_holder_is_down() -> None:
     assert all(len(found) == 1 for found in cluster.placed().values())
 
 
-def test_a_full_disk_leaves_the_copies_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_without_a_spare_fragment_gets_one_although_a_holder_is_down() -> None:
     cluster = CodedCluster()
-    full = cluster.nodes[cluster.ranking("k")[5]]
+    cluster.store()
+    gone, down, *others = cluster.names
+    cluster.cut(gone)
+    cluster.cut(down)
+    cluster.change(down, *others, removed=gone)
+    cluster.work(at=others)
+    assert [k for name in others for k, _ in cluster.placed()[name]].count(3) == 4
 
-    def refuse(digest: bytes, data: bytes) -> None:
-        raise StorageFull("The disk is full.")
 
-    with monkeypatch.context() as patch:
-        patch.setattr(type(full.chunks), "write", _only_for(full.chunks, refuse))
+def test_a_full_disk_leaves_the_copies_says_why_and_fills_no_other() -> None:
+    cluster = CodedCluster()
+    with cluster.filled(cluster.ranking("k")[5]):
         cluster.store()
         cluster.work()
         assert cluster.marks() == [False] * 3
         assert problems(cluster) == {("coding_waits", "note")}
+        cluster.store(body=content(seed="new"))
+        assert not cluster.placed()
     cluster.pass_time(building.FULL_S + walking.RETRY_MAX_S)
     cluster.work()
     assert (cluster.stored_bytes(), problems(cluster)) == (STORED, set())
 
 
-def _only_for(chosen: object, instead):  # type: ignore[no-untyped-def]
-    write = type(chosen).write  # type: ignore[attr-defined]
-    return lambda self, *a, **k: instead(*a) if self is chosen else write(self, *a, **k)
+def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = CodedCluster(4, "2+2")
+    for number in range(8):
+        cluster.put("n1", f"k{number}", content(200, str(number)))
+    cluster.work()
+    monkeypatch.setattr(walking, "AGENDA_MAX", 3)
+    monkeypatch.setattr(walking, "TROUBLES_MAX", 1)
+    monkeypatch.setattr(walking, "PAGE_ROWS", 2)
+    cluster.replace_disks("n1", "n2")
+    with cluster.filled("n1"):
+        cluster.work()
+    assert len(cluster.fragments("n2")) == 8
+
+
+def test_nothing_is_freed_for_an_old_fragment_that_has_rotted() -> None:
+    cluster = CodedCluster()
+    cluster.store()
+    cluster.pass_time(holding.FRESH_S)
+    name = cluster.holders()[5]
+    whole = dict(cluster.nodes[name].drive.chunks)
+    cluster.nodes[name].rot(cluster.fragments(name)[0].own_chunks[-1])
+    cluster.put("n1", "k", BODY)
+    cluster.work("coding")
+    assert cluster.marks() == [False] * 3
+    cluster.work()
+    cluster.work()
+    assert (cluster.marks(), cluster.nodes[name].drive.chunks) == ([True] * 3, whole)
+
+
+def test_builds_are_no_uploads_of_clients() -> None:
+    cluster, noted = CodedCluster(), list[str]()
+    cluster.put("n1", "k", BODY)
+    cluster.pass_time(1)
+    for node in cluster.up:
+        node.records.uses.upload_watchers.append(lambda: noted.append("upload"))
+    cluster.work()
+    assert all(cluster.marks())
+    assert not noted
 
 
 def test_a_copy_of_a_coded_file_gets_full_copies_although_a_holder_is_down() -> None:
@@ -303,3 +347,20 @@ def test_a_download_goes_on_while_its_file_is_coded_and_deleted() -> None:
         step()
         assert first + cluster.run(read(9)) == BODY
     assert not cluster.placed()
+
+
+def test_a_download_outlasts_its_file_although_the_fragments_have_yet_to_move() -> None:
+    cluster = CodedCluster()
+    cluster.store()
+    cluster.set_code("off")
+    found = cluster.get("n1", "k")
+    pieces = cluster.nodes["n1"].coordinator.stream(found, found.record.versions[0], 0, 950)
+
+    async def read(count: int) -> bytes:
+        return b"".join([await anext(pieces) for _ in range(count)])
+
+    first = cluster.run(read(1))
+    cluster.put("n1", "k", b"new")
+    cluster.work("freeing")
+    cluster.pass_time(11)
+    assert first + cluster.run(read(9)) == BODY

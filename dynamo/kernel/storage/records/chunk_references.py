@@ -138,7 +138,7 @@ def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -
     `kept` is the record that is stored now. It lacks those versions that a newer one has replaced.
     """
     for version in came:
-        if version.chunks:
+        if version.chunks and not version.coded:
             effects.arrived.append((version.write, version.chunks))
             if version.chunks not in kept.chunk_lists():
                 named = kept.chunk_digests()

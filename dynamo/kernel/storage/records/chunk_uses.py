@@ -30,6 +30,9 @@ KEPT_MAX = 8192
 UPLOADED_MAX = 100_000
 """Most uses by unfinished uploads that are remembered. The oldest are forgotten first."""
 
+OWN_WORK = b"own work "
+"""The beginning of the names of uploads that a node makes for itself, and no client."""
+
 SILENT_LOOKS = 4
 """Calls of `ChunkUses.expire` in a row that an upload may be silent for. Calls are counted, and not
 seconds, so that a pause of this process ends no upload."""
@@ -147,7 +150,7 @@ class ChunkUses:
         """
         self.renew_upload(upload)
         self.orphans.pop(digest, None)
-        for watcher in self.upload_watchers if upload else ():
+        for watcher in self.upload_watchers if upload and not upload.startswith(OWN_WORK) else ():
             watcher()
         uploads = self._uploads.setdefault(digest, {})
         if upload not in uploads:

@@ -123,6 +123,7 @@ class ReferenceJobs:
             version.chunks
             for version in came
             if version.chunks
+            and not version.coded
             and version.chunks not in known
             and all(_is_new(version, record, latest) for record in kept)
         ]
