@@ -24,6 +24,7 @@ from functools import partial
 from tests.mutants import (
     of_antientropy,
     of_buckets,
+    of_codes,
     of_conditions,
     of_disks,
     of_dots,
@@ -54,12 +55,14 @@ _MODULES = (
     of_members,
     of_rings,
     of_conditions,
+    of_codes,
     of_feeds,
 )
 
 SITUATIONS = {
     **of_conditions.SITUATIONS_OF,
     **of_disks.SITUATIONS_OF,
+    **of_codes.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
     **of_tries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},

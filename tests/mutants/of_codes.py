@@ -1,0 +1,117 @@
+"""Mutants of erasure codes: each leaves out one rule of docs/internals/features/codes.md.
+
+Each names the test whose situation needs the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dynamo.errors import DynamoError
+from tests.features.codes import test_files
+from tests.features.codes import test_rules as tests
+from tests.mutants.patch import Edit, Mutant
+
+CODES = "dynamo.features.codes"
+HOLDER = f"{CODES}.holding:Holder"
+MOVING = f"{CODES}.moving:FragmentMoving"
+ROUNDS = "dynamo.kernel.repair.purge_rounds:PurgeRounds.run"
+NO_ROW = Edit(f"{HOLDER}._confirm", "elif is_there:", "else:")
+
+SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
+
+
+def _without(name: str, breaks: str, test: Callable[[], None], *edits: Edit) -> Mutant:
+    def passes() -> bool:
+        try:
+            test()
+        except (AssertionError, DynamoError):
+            return False
+        return True
+
+    SITUATIONS_OF[name] = passes
+    return Mutant(name, breaks, ("I25",), edits)
+
+
+MUTANTS = (
+    _without(
+        "code-frees-before-the-last-yes",
+        "An owner frees its copy although one holder has no fragment.",
+        tests.test_copies_stay_until_the_last_holder_has_said_yes,
+        Edit(f"{CODES}.asking:_judge", "== holders", ">= holders - 1"),
+    ),
+    _without(
+        "code-takes-a-copy-for-a-fragment",
+        "A holder says yes because it has the chunks, and stores no row.",
+        tests.test_the_copy_of_an_owner_is_not_its_fragment,
+        Edit(
+            f"{HOLDER}._look",
+            "if fragment is not None:",
+            "each.is_stored = bool(each.file.chunks and records.chunks.has(each.file.chunks[0]))\n"
+            "        if fragment is not None:",
+        ),
+        NO_ROW,
+    ),
+    _without(
+        "code-says-yes-before-the-disk",
+        "A holder says yes for a fragment that it has only begun.",
+        tests.test_a_fragment_that_is_still_being_made_frees_nothing,
+        Edit(f"{HOLDER}._build", "= each.build.is_stored", "= error is None"),
+        NO_ROW,
+    ),
+    _without(
+        "code-says-yes-under-other-terms",
+        "A holder answers for its own code, whichever the asker has.",
+        tests.test_holders_with_another_code_do_not_say_yes,
+        Edit(f"{HOLDER}._require_terms", " or plan.terms != op.terms", ""),
+    ),
+    _without(
+        "code-frees-for-an-old-yes",
+        "A member frees a fragment that has become its own again while it was asking.",
+        tests.test_an_old_yes_frees_nothing_after_the_code_has_changed_back,
+        Edit(f"{MOVING}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"),
+    ),
+    _without(
+        "code-purges-alone",
+        "Fragments go as soon as the first owner has dropped their version.",
+        tests.test_fragments_stay_while_any_owner_has_the_replaced_version,
+        Edit(f"{CODES}.freeing:Freeing.check", "_is_unneeded(txn, each)", "True"),
+    ),
+    _without(
+        "code-purges-beside-work",
+        "The round that frees fragments does not wait for requests in progress.",
+        tests.test_fragments_stay_for_a_change_of_tags_that_is_on_its_way,
+        Edit(ROUNDS, "await all_results(self._drain_member(name, ring) for name in names)", "()"),
+        Edit(ROUNDS, "_agreed(agreed, await self._ask_all(names, fence))", "agreed"),
+    ),
+    _without(
+        "code-purges-after-a-yes",
+        "A purge that began before a holder's yes still deletes the fragment.",
+        tests.test_a_late_purge_spares_equal_content_that_was_stored_again,
+        Edit(f"{HOLDER}._confirm", "records.watches.key_touched(op.bucket_id, each.file.key)", "0"),
+    ),
+    _without(
+        "code-leaves-with-its-fragments",
+        "A member leaves before the new holders have their fragments.",
+        tests.test_a_member_leaves_only_after_its_fragments,
+        Edit(f"{MOVING}.why_staying", "plan is None or not self.is_through(plan)", "False"),
+    ),
+    _without(
+        "code-stays-for-remains",
+        "A member cannot leave while it has a fragment of a file that nobody can read.",
+        tests.test_a_member_does_not_stay_for_what_nobody_can_read,
+        Edit(f"{MOVING}._hand_over", 'verdict.word == "lost" and is_leaving', "False"),
+    ),
+    _without(
+        "code-trusts-a-joiner",
+        "A fragment is freed for the yes of a member that may never be in the ring.",
+        tests.test_nothing_is_freed_for_a_member_that_only_joins,
+        Edit(f"{MOVING}._hand_over", " and plans.are_members(plan.holders(file.key))", ""),
+    ),
+    _without(
+        "code-frees-with-the-bucket",
+        "The fragments of a deleted bucket go while members still have its records.",
+        test_files.test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record,
+        Edit(f"{CODES}.freeing:Freeing.are_freed", "_is_empty(txn, bucket_id)", "True"),
+    ),
+)
