@@ -203,5 +203,6 @@ class Holder:
                 self.moving.look_at(op.bucket_id, each.row)
             elif is_there:
                 each.answer = "yes"
-                for row in each.other_rows:  # Soon they can go, before the disk fills with both.
+                # Soon the old ones can go, before the disk fills with both.
+                for row in each.other_rows if each.build is not None else ():
                     self.moving.look_at(op.bucket_id, row)

@@ -6,9 +6,9 @@ count until the cluster has recovered, because nodes cannot know of the loss at 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import combinations
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import attrs
 
@@ -22,11 +22,10 @@ from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.sim.oracle.chunks import chunks_at_risk
 from dynamo.sim.oracle.disk_mirror import Mirror
+from dynamo.sim.oracle.hints import Drives
+from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.history import FileId
 from dynamo.sim.world.memory_tables import Changes
-
-if TYPE_CHECKING:
-    from dynamo.sim.oracle.disk_registry import DiskRegistry
 
 RowContent = tuple[bytes, bytes]
 """The row of a record, and the id of a content."""
@@ -35,11 +34,21 @@ Place = tuple[str, int, int]
 """A node, and the k and the index of a fragment that it has."""
 
 
+class CodedDrives(Drives, Protocol):
+    """The part of `DiskRegistry` that the checks of fragments use."""
+
+    drives: Mapping[str, SimulatedDrive]
+
+    def rows(self, file: FileId) -> list[tuple[Bucket, bytes]]: ...
+
+    def is_gone(self, row: bytes) -> bool: ...
+
+
 @attrs.define(eq=False)
 class FragmentChecks:
     """The fragments on all drives."""
 
-    registry: DiskRegistry
+    registry: CodedDrives
     places: dict[RowContent, set[Place]] = attrs.field(factory=dict)
     gone: dict[RowContent, set[Place]] = attrs.field(factory=dict)
     """The fragments that drives have lost since the cluster was last at rest."""

@@ -13,9 +13,8 @@ from dynamo.errors import Overloaded
 from dynamo.features.codes import holding
 from dynamo.features.codes.asking import Asker
 from dynamo.features.codes.messages import FragmentPurge, KeepFragments
-from dynamo.features.versioning.version_changes import change_notes
+from dynamo.features.versioning import version_changes
 from dynamo.kernel.coordinator.requests import RequestOptions
-from dynamo.kernel.model.record import Version
 from tests.features.codes.cluster import BODY, CodedCluster, content
 
 
@@ -98,14 +97,20 @@ def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
     cluster = stored()
     first, *_, entry = cluster.ranking("k")
 
-    def tag(version: Version) -> dict[str, str]:
-        for name in cluster.ranking("k")[:3]:
-            cluster.link(entry, name).delay = 1.5
-        return {"tags": "a=b"}
+    coordinator, usual = cluster.nodes[entry].coordinator, version_changes.replace_version
 
-    coordinator = cluster.nodes[entry].coordinator
-    change = cluster.begin(change_notes(coordinator, "b", "k", tag, options=RequestOptions()))
-    cluster.pass_time(0.1)
+    async def replace_slowly(*given: Any, **named: Any) -> Any:
+        for name in cluster.ranking("k")[:3]:
+            cluster.link(entry, name).delay = 0.6
+        return await usual(*given, **named)
+
+    with patch.object(version_changes, "replace_version", replace_slowly):
+        change = cluster.begin(
+            version_changes.change_notes(
+                coordinator, "b", "k", lambda _: {"tags": "a=b"}, options=RequestOptions()
+            )
+        )
+        cluster.pass_time(0.1)
     cluster.delete(first, "k")
     cluster.pass_time(0.1)
     cluster.run(cluster.nodes[first].codes.freeing.step())
@@ -117,7 +122,7 @@ def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
 def test_a_late_purge_spares_equal_content_that_was_stored_again() -> None:
     cluster, gate = stored(), Deferred[None]()
     first, *_, late = cluster.ranking("k")
-    handlers = cluster.nodes[late].replica.local.handlers
+    handlers = cluster.nodes[late].local.handlers
     purge = handlers[FragmentPurge]
     handlers[FragmentPurge] = lambda op: gate.addCallback(lambda _: purge(op))
     cluster.delete(first, "k")
