@@ -30,7 +30,8 @@ def test_a_code_is_set_and_its_fragments_are_shown(
 
     page = show(cluster, "settings/photos", width=400)
     page.wait_for_text("With a code, large files can take half the room.")
-    page.click("[aria-label='Erasure code'] button")
+    page.js("document.querySelector('[aria-label^=Erasure] button').focus()")
+    page.press("Enter")
     page.wait_for_text("So 2+2 is in use for now.")
     page.press("Tab")
     page.write("3+1")
@@ -38,7 +39,7 @@ def test_a_code_is_set_and_its_fragments_are_shown(
     page.press("Enter")
     page.wait_for_text("accept the risk above")
     page.errors[:] = [error for error in page.errors if "status of 409" not in error]
-    page.click("[name=force]")
+    page.js("document.querySelector('[name=force]').click()")
     page.click_button("Save")
     page.wait_for_text("Waiting: ")
 
