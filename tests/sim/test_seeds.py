@@ -57,6 +57,14 @@ def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", [2, 3, 7])
+def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
+    outcome = running.run_seed_with_codes(seed)
+    assert [violation.text for violation in outcome.tally.violations] == []
+    assert outcome.tally.exercised["I25"]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(1, 7), 700441, 700451])
 def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed_with_retries(seed)

@@ -148,16 +148,16 @@ class Figures(Trial):
             assert (await ask("PUT", f"{path}-beside", b"small")).status == 200
 
     async def _replace(self, *names: str) -> float:
-        """Give nodes empty disks. Return the bytes a second from their first chunk to the last."""
+        """Give nodes empty disks. Return the bytes a second after the first tenth."""
         had = self.stored(names)
         for name in names:
             self.cluster[name].kill()
             shutil.rmtree(self.cluster[name].data_dir)
             self.cluster[name].start()
-        await self.wait("the first chunk is back", lambda: self.stored(names) > 0)
-        began = reactor.seconds()
+        await self.wait("a tenth is back", lambda: self.stored(names) > had // 10)
+        began, before = reactor.seconds(), self.stored(names)
         await self.wait("all chunks are back", lambda: self.stored(names) >= had)
-        speed = had / float(reactor.seconds() - began)
+        speed = (had - before) / float(reactor.seconds() - began)
         await self.cluster.together(seconds=WAIT_S)
         await self.cluster.no_hints(WAIT_S)
         await self.wait_until_coded()

@@ -17,7 +17,7 @@ def test_parity_is_that_of_raid_6() -> None:
     assert [parity.make_parity(chunks, 4, index) for index in (4, 5)] == [b"\x01\x7f", b"\x07\xe2"]
 
 
-@pytest.mark.parametrize("k", [2, 4, 16])
+@pytest.mark.parametrize("k", [2, 4, pytest.param(16, marks=pytest.mark.long)])
 def test_any_k_chunks_give_the_others_with_and_without_the_library(k: int) -> None:
     data = {index: content(67, str(index)) for index in range(k)}
     stripe = data | {index: compute_plainly(data, index) for index in (k, k + 1)}

@@ -1,0 +1,51 @@
+"""Tests that the files of an earlier release are coded after an upgrade."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+from dynamo.kernel.wire.protocol import RESERVED_DOTS
+from tests.support.processes import ROOT, Cluster, until
+from tests.support.releases import Release, each_release
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+BUCKET = "/v1/buckets/photos"
+CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
+
+
+@each_release(since=RESERVED_DOTS)
+@pytest_twisted.ensureDeferred
+async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
+    cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})
+    body, code = random.Random(1).randbytes(3_500_000), release.unpack(tmp_path)
+
+    async def is_coded() -> bool:
+        told = (await cluster.ask("n1", "GET", f"{BUCKET}/code")).json()
+        return (told.get("coded_bytes"), told.get("waiting_bytes")) == (len(body), 0)
+
+    async def is_set() -> bool:
+        return (await cluster.ask("n1", "PUT", f"{BUCKET}/code", CODE)).status == 200
+
+    try:
+        for node in cluster.nodes.values():
+            node.code = code
+        await cluster.start()
+        await cluster.ask("n1", "PUT", BUCKET)
+        assert (await cluster.ask("n1", "PUT", f"{BUCKET}/objects/k?w=3", body)).status == 200
+        for node in cluster.nodes.values():
+            assert node.name == "n1" or not await is_set()
+            node.kill()
+            node.code = ROOT
+            node.start()
+            await cluster.together()
+        await until(is_set, "the code is taken")
+        await until(is_coded, "the file is coded")
+        cluster["n3"].kill()
+        assert (await cluster.ask("n1", "GET", f"{BUCKET}/objects/k")).body == body
+    finally:
+        await cluster.close()
