@@ -86,7 +86,9 @@ class ConcurrencyLimit:
         took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
         if ticket.running == 1:
             self._alone_s = took_s
-        if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * self._alone_s):
+        # An answer that overtakes the very first one has nothing to be compared with.
+        usual_s = self._alone_s or took_s
+        if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * usual_s):
             self._limit = max(1, min(self._limit, ticket.running - 1))
         else:
             self._limit = min(self._limit + 1, self.most)
