@@ -124,6 +124,18 @@ def guard_s3(
     return check
 
 
+@lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
+def name_before(header: bytes, host_names: frozenset[str]) -> str:
+    """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
+    host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
+    if host in host_names:
+        return ""
+    labels = host.split(".")
+    # The names of buckets may have dots, and one name of a node may end in another.
+    starts = (at for at in range(1, len(labels)) if ".".join(labels[at:]) in host_names)
+    return ".".join(labels[: next(starts, 0)])
+
+
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
     """Return True if a browser sent a request with these headers for a page of another site."""
     return _asked_by_other_site(fields, fields.get(b"host", b""), frozenset())

@@ -344,9 +344,9 @@ def test_a_body_that_is_too_large_is_refused(cluster: RestCluster) -> None:
         ("PUT", "?n=3&r=1&w=2&timeout=1.5", RequestOptions(n=3, r=1, w=2, timeout=1.5)),
         ("PUT", "?quorum=strict", RequestOptions(quorum="strict")),
         ("PUT", "?w=quorum&quorum=sloppy", RequestOptions(w="quorum", quorum="sloppy")),
-        ("GET", "?r=quorum&n=5", RequestOptions(r="quorum", n=5)),
-        ("GET", "?timeout=30", RequestOptions(timeout=30.0)),
-        ("HEAD", "?r=1", RequestOptions(r=1)),
+        ("GET", "?r=quorum&n=5", RequestOptions(r="quorum", n=5, brief=True)),
+        ("GET", "?timeout=30", RequestOptions(timeout=30.0, brief=True)),
+        ("HEAD", "?r=1", RequestOptions(r=1, brief=True)),
         ("DELETE", "?w=1", RequestOptions(w=1)),
     ],
 )  # fmt: skip

@@ -51,10 +51,12 @@ class Changing(Run):
             hosts={n: SimpleNamespace(node=nodes[n], config=config, drive=SimpleNamespace(**WORKS))
                    for n in self.names},
             absent={}, since={}, members=(),
+            disks={n: SimpleNamespace(listed=()) for n in self.names},
             schedule=SimpleNamespace(now=-100.0),
             trace=SimpleNamespace(add=lambda *told: None),
         )  # fmt: skip
         world.present = lambda: [n for n in self.names if n not in world.absent]
+        world.wanted_of = lambda host: (host,)
         self.world = world
         self._hooks.update({n: self.registry.watch(n) for n in ("n3", "n4")})
         self.rings = RingChecks(world, self.live)

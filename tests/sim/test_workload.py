@@ -37,7 +37,7 @@ def test_operations_are_in_order_of_time_and_of_every_kind() -> None:
     assert len({o.number for o in operations}) == len(operations)
     assert {o.kind for o in operations} == set(KINDS)
     with_retries = {o.kind for seed in range(5) for o in plan_with_retries(seed).operations}
-    assert {*KINDS, *races.WEIGHTS, *with_retries} == set(OPERATIONS)
+    assert {*KINDS, *races.WEIGHTS, *with_retries, "set_code"} == set(OPERATIONS)
     assert {o.entry for o in operations} == set(NAMES)
     assert {o.client for o in operations} == set(range(4))
     assert {o.bucket for o in operations} == {*BUCKETS, *CHURN}

@@ -12,7 +12,7 @@ from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.rights import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error, invalid_argument
-from dynamo.http.browser_guard import HOSTS_MAX
+from dynamo.http.browser_guard import name_before
 from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import Bucket
@@ -118,7 +118,7 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
     """
     head = request.head
     query = read_query(head.query) if head.query else {}
-    bucket = host_bucket = bucket_before(head.fields.get(b"host", b""), host_names)
+    bucket = host_bucket = name_before(head.fields.get(b"host", b""), host_names)
     raw_key = head.path[1:]
     if not host_bucket:
         raw_bucket, _, raw_key = raw_key.partition(b"/")
@@ -127,18 +127,6 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
             raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
     key = check_object_key(decode_path(raw_key)) if raw_key else ""
     return S3Call(request, bucket, key, query, request.body, host_bucket)
-
-
-@lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
-def bucket_before(header: bytes, host_names: frozenset[str]) -> str:
-    """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
-    host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
-    if host in host_names:
-        return ""
-    labels = host.split(".")
-    # The names of buckets may have dots, and one name of a node may end in another.
-    starts = (at for at in range(1, len(labels)) if ".".join(labels[at:]) in host_names)
-    return ".".join(labels[: next(starts, 0)])
 
 
 def read_query(query: bytes) -> dict[str, str]:

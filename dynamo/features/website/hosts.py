@@ -10,9 +10,8 @@ import re
 
 import attrs
 
-from dynamo.features.s3.call import bucket_before
 from dynamo.features.website.rules import WEBSITE, Website, decode_site
-from dynamo.http.browser_guard import is_own_host
+from dynamo.http.browser_guard import is_own_host, name_before
 from dynamo.http.request_head import RequestHead
 from dynamo.kernel.storage.bucket_table import BucketTable
 
@@ -54,7 +53,7 @@ class SiteHosts:
 
     def _bucket_of(self, header: bytes) -> str:
         """Return the name of the bucket that a Host header may stand for, or ""."""
-        if name := bucket_before(header, self.names):
+        if name := name_before(header, self.names):
             return name
         host = header.decode("latin-1").strip().lower()
         # A bucket must not take a name under which clients reach the node itself.

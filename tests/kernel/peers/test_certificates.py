@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -32,7 +33,6 @@ from twisted.internet.testing import StringTransport
 
 from dynamo.config import build
 from dynamo.config.client_certificates import client_authorities, issue
-from dynamo.config.first_start import Preparation
 from dynamo.http.certificates import LOOK_S, RENEW_S, BadCertificate, FileCertificate
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
@@ -74,7 +74,9 @@ def talk(server: SSL.Context, authority: bytes, host: str) -> str:
 def certificate(clock: Clock, *secrets: str, **sections: Any) -> Any:
     """Return the certificate of a node that derives it from these secrets."""
     config = build({"node": {"name": "n1"}, "listen": LISTEN, **sections})
-    return client_certificate(Preparation(config, secrets), clock.seconds, lambda: NOW)
+    own: Any = SimpleNamespace(certificate_secrets=secrets)
+    env: Any = SimpleNamespace(reactor=clock, wall_clock=lambda: NOW)
+    return client_certificate(config, own, env)
 
 
 @pytest.mark.parametrize(

@@ -17,11 +17,11 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.sim_disk import WaitingEngine
 
-THREADED = ["lmdb", "memory"]
-"""Engines that can be read in one thread while another commits. The simulator has one thread."""
+THREADED = ["lmdb"]
+"""Engines that can be read in one thread while another commits. Those in memory have one thread."""
 
 
-@pytest.fixture(params=[*THREADED, "sim"])
+@pytest.fixture(params=[*THREADED, "memory", "sim"])
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     make: dict[str, Callable[[], Engine]] = {
         "lmdb": lambda: LmdbEngine(tmp_path / "db"),

@@ -146,7 +146,7 @@ class BodyTransfer:
     in_thread: Run = run_here
     """Runs the encryption and the hashing of a large chunk."""
     inline_max: int = INLINE_MAX
-    chunk_bytes: int = CHUNK_BYTES
+    chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
     """The simulator lowers both, so that small files have many chunks."""
     _silence: TimeoutQueue = attrs.field(init=False)
 
