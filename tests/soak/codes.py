@@ -83,6 +83,9 @@ class Trial:
             return bool(code.get("exact") and not code["busy"] and not code["waiting_bytes"])
 
         await until(look, "all files are coded", WAIT_S, 0.5)
+        before = None
+        while before != (before := self.stored()):  # Freed chunks are deleted a few at a time.
+            await deferLater(reactor, 2.0)
 
     async def kill(self, *names: str) -> None:
         """Kill nodes, and wait until n1 knows."""
@@ -109,16 +112,15 @@ class Figures(Trial):
         await self.put_json(BUCKET)
         for path, body in self.files.items():
             assert (await self.cluster.ask("n1", "PUT", f"{path}?w=3", body)).status == 200
-        plain_s, plain_speed = await self._cpu_of_reads(), await self._replace("n5", "n6")
+        # Slow reads make background work pause for a while, so disks are replaced before them.
+        plain_speed, plain_s = await self._replace("n5", "n6"), await self._cpu_of_reads()
         await self.put_json(f"{BUCKET}/code", code="4+2", after_s=0)
         await self.wait_until_coded()
-        room, healthy = self.stored() / sum(sizes), await self._cpu_of_reads() / plain_s
-        await self.kill("n6")
-        degraded = await self._cpu_of_reads() / plain_s
-        await self.kill("n5")
-        await self._use_degraded()
         speed = await self._replace("n5", "n6")
-        await self.kill("n3", "n4")
+        room, healthy = self.stored() / sum(sizes), await self._cpu_of_reads() / plain_s
+        await self.kill("n3")
+        degraded = await self._cpu_of_reads() / plain_s
+        await self.kill("n4")
         await self._use_degraded()
         speeds = f"{speed / MIB:.0f} MiB/s, with copies {plain_speed / MIB:.0f}"
         return [
