@@ -69,8 +69,12 @@ class Freeing(Task):
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
-        self.idle_s = REST_S
-        self.plans.watchers.append(self.wake)
+        self.idle_s = LOOK_S  # Only a step may begin the long rest, and a new node makes none yet.
+        self.plans.watchers.append(self._stay_awake)
+
+    def _stay_awake(self) -> None:
+        self.idle_s = LOOK_S
+        self.wake()
 
     def progress(self) -> tuple[int, int]:
         """Return the number of contents that were freed, and of those that wait."""

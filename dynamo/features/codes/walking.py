@@ -128,7 +128,7 @@ class Walker(Task):
     _looked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.asker, self.idle_s = Asker(self.plans), REST_S
+        self.asker, self.idle_s = Asker(self.plans), LOOK_S
         self.plans.watchers.append(self.wake)
 
     @abstractmethod

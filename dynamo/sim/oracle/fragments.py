@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records import fragment_rows, row_keys
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.sim.oracle.chunks import chunks_at_risk
-from dynamo.sim.oracle.disk_mirror import Mirror
+from dynamo.sim.oracle.disk_mirror import Located, Mirror
 from dynamo.sim.oracle.hints import Drives
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.history import FileId
@@ -40,6 +40,8 @@ class CodedDrives(Drives, Protocol):
     drives: Mapping[str, SimulatedDrive]
 
     def rows(self, file: FileId) -> list[tuple[Bucket, bytes]]: ...
+
+    def locate(self, row: bytes) -> Located | None: ...
 
     def is_gone(self, row: bytes) -> bool: ...
 
@@ -133,7 +135,9 @@ class FragmentChecks:
         registry, row = self.registry, content[0]
         if content in self.revived or not self.is_coded(content) or registry.is_gone(row):
             return
-        m = self.spare[row[:BASE_BYTES]]
+        found = registry.locate(row)
+        assert found is not None
+        m = self.spare[found.bucket.bucket_id]
         if self.survives(content, m, with_gone=True):
             registry.held("I25")
         else:

@@ -152,6 +152,11 @@ def test_holders_remind_a_first_owner_that_has_restarted() -> None:
     assert cluster.stored_bytes() == 0
 
 
+def test_tasks_do_not_rest_long_if_a_restarted_node_may_not_step_them_at_first() -> None:
+    cluster = CodedCluster(3)
+    assert max(task.idle_s for task in cluster.restart("n1").codes.tasks) < walking.RETRY_MAX_S
+
+
 def test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record() -> None:
     cluster = CodedCluster()
     cluster.store()
