@@ -43,6 +43,6 @@ class ChunkedResponse:
         if not request.startedWriting:
             request.channel.persistent &= is_framed
             request.begin(200, self.headers + [(b"Transfer-Encoding", b"chunked")] * is_framed)
-        data, self._unsent = self._unsent, bytearray()
+        data, self._unsent = bytes(self._unsent), bytearray()
         if request.method != b"HEAD":
-            await request.send(b"%x\r\n%b\r\n" % (len(data), data) if is_framed else bytes(data))
+            await request.send(b"%x\r\n%b\r\n" % (len(data), data) if is_framed else data)

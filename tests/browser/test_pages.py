@@ -156,11 +156,12 @@ def test_a_key_can_be_pasted_as_the_log_shows_it(show: Open) -> None:
     cluster.visitor = "nobody"
     page = show(cluster)
     page.wait("document.activeElement.name === 'username'")
-    page.write("DK1.the-secret")
+    key_id = "DK" + "A2" * 10
+    page.write(f"{key_id}.the-secret")
     fields = page.js(
         "[...document.querySelectorAll('.login label input:not([type=radio])')].map(f => f.value)"
     )
-    assert fields == ["DK1", "the-secret", ""]
+    assert fields == [key_id, "the-secret", ""]
 
 
 def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: Open) -> None:

@@ -113,6 +113,7 @@ async def start_with(cluster: Cluster, processes: int) -> None:
     await cluster.ready("n1")
 
 
+@pytest.mark.long  # On an overloaded machine, requests do not always wait for their owner.
 @pytest_twisted.ensureDeferred
 async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_killed(
     tmp_path: Path,

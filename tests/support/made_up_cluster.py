@@ -273,7 +273,7 @@ class MadeUpCluster:
             {"bucket": "photos", "right": "write", "prefix": "2026/"},
         ]
         key = {"id": "DK1", "name": "laptop", "expires": None, "create_buckets": True}
-        return {"keys": [{**key, "rights": rights}]}
+        return {"keys": [{**key, "rights": rights, "in_all_buckets": []}]}
 
     def background(self) -> dict[str, Any]:
         tasks = [

@@ -27,7 +27,7 @@ def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
 
 
 def _row(node: str, disk: Json) -> tuple[str, ...]:
-    state, free = _WORDS.get(disk["state"], disk["state"]), disk["free"]
+    state, free = _WORDS.get(disk["state"]) or str(disk["state"]), disk["free"]
     if disk["fault"]:
         fault = disk["fault"].partition(":")[0].partition(",")[0]
         state = f"{fault}, {state}" if disk["state"] == "leaving" else fault
