@@ -3,8 +3,8 @@
 There are two parts. Without a name, both run:
 
 - figures: The same files are read and repaired with full copies, and then with the code. It gives
-  the room, the CPU of reads, and the speed at which two replaced disks fill. Reads and writes must
-  succeed while two nodes are dead.
+  the room, the CPU of reads, and the speed at which a replaced disk fills. Then two disks are
+  replaced at once. Reads and writes must succeed while two other nodes are dead.
 - kills: Clients write large files and check each read, while one node after another gets `kill -9`.
   Meanwhile a disk is replaced, and a node joins and leaves. Nothing may be lost, and after all
   files are deleted, no chunk may be left.
@@ -113,10 +113,11 @@ class Figures(Trial):
         for path, body in self.files.items():
             assert (await self.cluster.ask("n1", "PUT", f"{path}?w=3", body)).status == 200
         # Slow reads make background work pause for a while, so disks are replaced before them.
-        plain_speed, plain_s = await self._replace("n5", "n6"), await self._cpu_of_reads()
+        plain_speed, plain_s = await self._replace("n6"), await self._cpu_of_reads()
         await self.put_json(f"{BUCKET}/code", code="4+2", after_s=0)
         await self.wait_until_coded()
-        speed = await self._replace("n5", "n6")
+        speed = await self._replace("n6")
+        await self._replace("n5", "n6")
         room, healthy = self.stored() / sum(sizes), await self._cpu_of_reads() / plain_s
         await self.kill("n3")
         degraded = await self._cpu_of_reads() / plain_s
@@ -128,7 +129,7 @@ class Figures(Trial):
             ("CPU of a GET, times that with copies", f"{healthy:.2f}", healthy <= HEALTHY_MAX),
             ("The same with a dead holder", f"{degraded:.2f}", degraded <= DEGRADED_MAX),
             ("Failed requests with two dead nodes", "0", True),
-            ("Two replaced disks fill at", speeds, speed >= SPEED_MIN * plain_speed),
+            ("A replaced disk fills at", speeds, speed >= SPEED_MIN * plain_speed),
         ]
 
     async def _cpu_of_reads(self) -> float:
