@@ -73,12 +73,13 @@ function reachOfOrder() {
 
 function selectionTools() {
   const {rows, selected, bucket, folder, begin, next, starts} = listing;
-  const chosen = rows.filter(row => selected.has(row.name));
+  // A key may be pressed before the page shows the last selection.
+  const chosen = () => rows.filter(row => selected.has(row.name));
   const hasMore = selected.size === rows.length && (next !== null || starts.length > 1);
   return html`<b>${count(selected.size)} selected</b>
-    <button @click=${() => downloadZip(chosen)}>Download as zip</button>
+    <button @click=${() => downloadZip(chosen())}>Download as zip</button>
     ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
-    ${chosen.every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen)}>Delete…</button>` : nothing}
+    ${chosen().every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen())}>Delete…</button>` : nothing}
     ${hasMore && may("write", bucket, folder + begin)
       ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "that begins like this" : "in this folder"}…</button>`
       : nothing}
