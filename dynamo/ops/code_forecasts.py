@@ -1,4 +1,4 @@
-"""What the routes for operators must know of erasure codes, which change what files take.
+"""The forecasts that routes for operators need, because erasure codes change what files take.
 
 `dynamo.features.codes` has the answers. These classes give those of a cluster without codes.
 """
@@ -12,7 +12,7 @@ from dynamo.kernel.ring.ring import Ring
 
 
 class FragmentMoves(NamedTuple):
-    """What a change of the ring does to coded files. The sizes are estimates, in bytes."""
+    """The effect of a change of the ring on coded files. The sizes are estimates, in bytes."""
 
     bytes: int = 0
     most_bytes: int = 0

@@ -57,6 +57,16 @@ def _namespaces() -> Iterator[tuple[str, Mapping[str, Any]]]:
                 yield f"{name}:{key}", vars(value)
 
 
+def test_each_mutant_finds_the_text_that_it_changes() -> None:
+    assert dynamo.node
+    before = first_picture()
+    for mutant in MUTANTS.values():
+        with applied(mutant):
+            assert changes(before)
+    assert changes(before) == []
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(MUTANTS.keys() - STORIES.keys()))
 def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
     """Its probe fails only while the mutant is applied."""
@@ -75,6 +85,7 @@ def test_a_story_goes_right_without_a_mutant(story: Any) -> None:
     story()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(STORIES))
 def test_a_client_gets_a_wrong_answer_in_the_story_of_a_mutant(name: str) -> None:
     with applied(MUTANTS[name]), pytest.raises(WrongAnswer):

@@ -143,6 +143,10 @@ def replace(session: Session, name: str) -> None:
     made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
     for warning in made.json().get("warnings", ()) if made.status == 200 else ():
         click.echo(f"{printable(warning)}\n")
+    _print_replacement(name, member, cluster)
+
+
+def _print_replacement(name: str, member: Json, cluster: Json) -> None:
     seeds = [other["cluster"] for other in cluster["members"] if other["liveness"] == "alive"]
     quoted = {key: json.dumps(member[key], ensure_ascii=False) for key in ("name", "zone")}
     ports = {

@@ -93,7 +93,6 @@ class Coordinator(BucketOperations):
         """
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "write")
-
         # Refuse what can be refused before the client sends the body.
         length, quotas = upload.body.length, None
         if found.properties.max_bytes is not None and not upload.is_counted:

@@ -1,4 +1,4 @@
-"""What a change of the ring, of a disk or of a code does to the files that are coded.
+"""The effect of a change of the ring, of a disk or of a code on the files that are coded.
 
 Sizes are estimates. They assume that files are large, and spread evenly over the partitions.
 """

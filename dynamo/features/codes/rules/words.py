@@ -1,4 +1,4 @@
-"""What a code does on a cluster, and how a file lies, in words for the command and the console."""
+"""Sentences about a code and about a file's fragments, for the command and the console."""
 
 from __future__ import annotations
 
