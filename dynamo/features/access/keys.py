@@ -36,7 +36,6 @@ from dynamo.features.access.rules.entries import (
     encode_key,
     key_entry_name,
 )
-from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_left import never_leaves
@@ -159,7 +158,7 @@ class AccessKeys:
         made = NewKey(key_id, self._choose_secret(secret))
         if old_until_ms:
             self.require_upgrade("An overlap of two secrets")
-        sealed = await self._seal(made)
+        sealed = await self.sealing.seal(made.id, made.secret)
 
         def edit(content: bytes) -> bytes:
             key = decode_key(content)
@@ -188,12 +187,11 @@ class AccessKeys:
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
         return given or _token(self.random_bytes(32))
 
-    async def _seal(self, key: NewKey) -> bytes:
-        return seal(await self.sealing.make(), key.id, key.secret, self.random_bytes(NONCE_BYTES))
-
     async def _create(self, made: NewKey, entry: StoredKey) -> None:
         """Store a key with its secret, or raise `BucketExists`. `entry` has everything else."""
-        stored = msgspec.structs.replace(entry, secret=await self._seal(made))
+        stored = msgspec.structs.replace(
+            entry, secret=await self.sealing.seal(made.id, made.secret)
+        )
         content = BucketProperties(entry=encode_key(stored))
         await self.buckets.make(key_entry_name(made.id), content, change=False)
 
@@ -324,8 +322,7 @@ class AccessKeys:
     def _unseal(self, key_id: str, sealed: bytes) -> str:
         secret = self._secrets.get(sealed)
         if secret is None:
-            tried = (unseal(each, key_id, sealed) for each in self.sealing.all())
-            secret = next((found for found in tried if found is not None), None)
+            secret = self.sealing.unseal(key_id, sealed)
             if secret is None:
                 raise NotReady(f"This node cannot decrypt the secret of access key {key_id!r}.")
             self._secrets = {sealed: secret, **dict(list(self._secrets.items())[:9999])}

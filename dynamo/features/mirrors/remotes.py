@@ -9,7 +9,6 @@ import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.mirrors.rules.configuration import Remote
-from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
@@ -57,18 +56,16 @@ class Remotes:
         if session_token:
             self.buckets.require_version(TWIN_TRIES, "Temporary keys need release 0.4")
             secret += _BEFORE_TOKEN + session_token
-        nonce = self.sealing.random_bytes(NONCE_BYTES)
-        sealed = seal(await self.sealing.make(), remote.url, secret, nonce)
+        sealed = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed)
 
     def secret_of(self, remote: Remote) -> StoreKey:
         """Return the key of a remote. Raise `NotReady` if this node cannot decrypt it."""
         if not remote.secret:
             return StoreKey(remote.key_id, "")
-        for key in self.sealing.all():
-            if (text := unseal(key, remote.url, remote.secret)) is not None:
-                secret, _, session_token = text.partition(_BEFORE_TOKEN)
-                return StoreKey(remote.key_id, secret, session_token)
+        if (text := self.sealing.unseal(remote.url, remote.secret)) is not None:
+            secret, _, session_token = text.partition(_BEFORE_TOKEN)
+            return StoreKey(remote.key_id, secret, session_token)
         raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
 
     async def store(self, name: str, remote: Remote) -> None:

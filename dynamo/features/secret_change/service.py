@@ -19,7 +19,6 @@ from dynamo.errors import BucketExists, DynamoError, NotReady, Refused
 from dynamo.features.secret_change.member import OwnSecrets
 from dynamo.features.secret_change.messages import SecretsRead, SecretsReply
 from dynamo.features.secret_change.rules import ACCEPT, DROP, USE, SecretChange, fingerprint, follow
-from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
@@ -211,15 +210,13 @@ class SecretChanges:
         return sorted(name for name in names if host_of(name) not in without)
 
     async def _seal(self, secret: str) -> bytes:
-        nonce = self._sealing.random_bytes(NONCE_BYTES)
-        return seal(await self._sealing.make(), SECRET_CHANGE, secret, nonce)
+        return await self._sealing.seal(SECRET_CHANGE, secret)
 
     def _unseal(self, sealed: bytes) -> str:
         if not sealed:
             return ""
-        for key in self._sealing.all():
-            if (secret := unseal(key, SECRET_CHANGE, sealed)) is not None:
-                return secret
+        if (secret := self._sealing.unseal(SECRET_CHANGE, sealed)) is not None:
+            return secret
         raise NotReady("This node cannot decrypt the new secret yet.")
 
     def problems(self) -> Iterator[Problem]:

@@ -13,7 +13,7 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import BucketExists, NotReady
-from dynamo.features.secrets.rules import NONCE_BYTES, SEALING_KEY_BYTES, unwrap, wrap
+from dynamo.features.secrets.rules import NONCE_BYTES, SEALING_KEY_BYTES, seal, unseal, unwrap, wrap
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, BucketProperties
 from dynamo.log import make_logger
@@ -89,6 +89,15 @@ class SealingKeys:
         if not found:
             raise NotReady("This node does not know the key under which secrets are encrypted yet.")
         return found
+
+    async def seal(self, label: str, text: str) -> bytes:
+        """Return a text encrypted. It opens only with the same `label`. Raises `QuorumNotMet`."""
+        return seal(await self.make(), label, text, self.random_bytes(NONCE_BYTES))
+
+    def unseal(self, label: str, sealed: bytes) -> str | None:
+        """Return a sealed text, or None if no key opens it. Raises `NotReady` as `all` does."""
+        tried = (unseal(key, label, sealed) for key in self.all())
+        return next((text for text in tried if text is not None), None)
 
     async def rewrap(self) -> None:
         """Encrypt the keys under the cluster's present secret, if an older one was used."""

@@ -14,7 +14,6 @@ import msgspec
 
 from dynamo.config.schema import Webhook
 from dynamo.errors import NoSuchBucket, NotReady
-from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -86,16 +85,15 @@ class WebhookRegistry:
     def _open(self, name: str, content: bytes) -> AllowedWebhook | None:
         with suppress(NotReady, msgspec.MsgspecError):
             stored = _stored.decode(content)
-            for key in self.sealing.all():
-                if (text := unseal(key, WEBHOOK_MARK + name, stored.sealed)) is not None:
-                    return AllowedWebhook(msgspec.json.decode(text, type=Webhook), stored.bucket_id)
+            if (text := self.sealing.unseal(WEBHOOK_MARK + name, stored.sealed)) is not None:
+                return AllowedWebhook(msgspec.json.decode(text, type=Webhook), stored.bucket_id)
         return None
 
     async def store(self, name: str, allowed: AllowedWebhook) -> None:
         """Add a webhook, or replace the one with this name. Raises `NotOffered`, `QuorumNotMet`."""
         self.buckets.require_version(TWIN_TRIES, "Stored webhooks need release 0.4")
-        text, nonce = msgspec.json.encode(allowed.webhook), self.sealing.random_bytes(NONCE_BYTES)
-        sealed = seal(await self.sealing.make(), WEBHOOK_MARK + name, text.decode(), nonce)
+        text = msgspec.json.encode(allowed.webhook).decode()
+        sealed = await self.sealing.seal(WEBHOOK_MARK + name, text)
         content = msgspec.msgpack.encode(StoredWebhook(sealed, allowed.bucket_id))
         await self.buckets.make(WEBHOOK_MARK + name, BucketProperties(entry=content), change=True)
 
