@@ -43,11 +43,17 @@ from dynamo.features.webhooks.rules.notification import Notification, WebhookSta
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_MARK, Bucket, BucketProperties
-from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, WEBHOOK_MARK, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import (
+    ADMIN,
+    REMOTE_MARK,
+    SECRET_CHANGE,
+    WEBHOOK_MARK,
+    bucket_id_of_right,
+)
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 
-LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, ENTRY_MARK + "secret")
+LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, SECRET_CHANGE)
 """The beginnings of the names of entries that belong to one cluster. No backup has them."""
 
 _TARGETS: dict[str, type[Remote | StoredWebhook]] = {
@@ -107,9 +113,6 @@ class ClusterCatalog:
             raise NoSuchBucket(wanted.bucket)
         return bucket
 
-    async def _latest(self, name: str) -> Bucket:
-        return await self.coordinator.buckets.register.latest(name, self._deadline())
-
     def _deadline(self) -> float:
         return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
 
@@ -133,13 +136,13 @@ class ClusterCatalog:
             raise BadRequest("bad_body", f"No backup has an entry named {name[:60]!r}.")
         target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
-            if not (await self._latest(key_entry_name(right.key_id))).is_there:
+            if not (await buckets.latest(key_entry_name(right.key_id))).is_there:
                 return "differs"  # A key that gets this id later must not get the right with it.
             if bucket is not None:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
         elif target is not None and bucket is not None:
             content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
-        known = await self._latest(name)
+        known = await buckets.latest(name)
         if known.is_there and known.properties.entry == content:
             return "same"
         # The target of a bucket that was deleted serves nobody, and gives way.
@@ -158,7 +161,7 @@ class ClusterCatalog:
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
         """Make a bucket as it was, unless it is there. Refuse if its name has another one."""
         saved, buckets = wanted.saved, self.coordinator.buckets
-        known = await self._latest(check_bucket(saved.name))
+        known = await buckets.latest(check_bucket(saved.name))
         if known.is_there and known.created_ms == saved.created_ms:
             return _save_bucket(known)
         documents = [each for each in saved.documents if each[0] not in ACTIVE + _LOCAL_DOCUMENTS]

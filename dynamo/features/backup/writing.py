@@ -42,7 +42,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.record import Context, Version
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
@@ -187,10 +187,11 @@ class RestoreTarget:
             coordinator.contents.release_fallbacks(received, bucket, key, quorum)
 
     async def _read_segments(self, key: str, saved: SavedVersion) -> list[Version]:
-        read, prefix = self.coordinator.replicas.read, parts_prefix(key, saved.upload_id)
+        read = self.coordinator.replicas.read
         numbers = range(1, saved.size // SEGMENT_BYTES + 1 if saved.upload_id else 0)
         found = await results_in_batches(
-            read(self.bucket, f"{prefix}{number:05d}", self._options) for number in numbers
+            read(self.bucket, part_key(key, saved.upload_id, number), self._options)
+            for number in numbers
         )
         if not all(each.record.siblings() for each in found):
             raise NotReady("A client has ended the upload that had a part of its content.")
@@ -209,7 +210,7 @@ class RestoreTarget:
 
     async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
         """Store a segment as a part of its upload."""
-        key = f"{parts_prefix(wanted.key, wanted.upload_id)}{wanted.number:05d}"
+        key = part_key(wanted.key, wanted.upload_id, wanted.number)
         await self._put(key, BodySection(body, SEGMENT_BYTES))
 
     async def _put(self, key: str, body: ByteSource) -> None:

@@ -14,7 +14,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
 from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
-from dynamo.kernel.model.formats.upload_names import MARKERS, marker, parts_prefix, split_marker
+from dynamo.kernel.model.formats.upload_names import MARKERS, marker, part_key, split_marker
 from dynamo.kernel.model.record import Version
 
 CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
@@ -54,7 +54,7 @@ class PendingUpload:
 
     def part(self, number: int) -> str:
         """Return the key under which a part is stored."""
-        return f"{parts_prefix(self.key, self.id)}{number:05d}"
+        return part_key(self.key, self.id, number)
 
 
 def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:

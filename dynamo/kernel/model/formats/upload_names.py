@@ -32,6 +32,11 @@ def parts_prefix(key: str, upload_id: str) -> str:
     return f"{key}\0part/{upload_id}/"
 
 
+def part_key(key: str, upload_id: str, number: int) -> str:
+    """Return the key under which a part is stored."""
+    return f"{parts_prefix(key, upload_id)}{number:05d}"
+
+
 def list_key(key: str, upload_id: str) -> str:
     """Return the key under which the list of the parts is stored."""
     return f"{key}\0list/{upload_id}"
