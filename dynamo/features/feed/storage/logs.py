@@ -126,10 +126,7 @@ def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
 
 def logged_buckets(view: View) -> Iterator[bytes]:
     """Yield the ids of the buckets that have rows."""
-    start: bytes | None = b""
-    while start is not None and (row := next(view.keys(FEEDS, start), None)) is not None:
-        yield row[: row_keys.BASE_BYTES]
-        start = after_prefix(row[: row_keys.BASE_BYTES])
+    return row_keys.bases_in(view, FEEDS)
 
 
 def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:

@@ -16,11 +16,11 @@ from itertools import takewhile
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES, Fragment
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.records.row_keys import bases_in
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
 
@@ -54,12 +54,7 @@ def has_row(view: View, row: bytes) -> bool:
 
 def bucket_ids(view: View) -> list[bytes]:
     """Return the ids of the buckets of which this node has fragments."""
-    found: list[bytes] = []
-    start: bytes | None = b""
-    while start is not None and (row := next(view.keys(FRAGMENTS, start), b"")):
-        found.append(row[:BASE_BYTES])
-        start = after_prefix(found[-1])
-    return found
+    return list(bases_in(view, FRAGMENTS))
 
 
 def read_row(view: View, row: bytes) -> Fragment | None:

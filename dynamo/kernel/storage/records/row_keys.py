@@ -110,3 +110,11 @@ def in_step(
 
 def _range_of(base: bytes, head: bytes) -> bytes:
     return hashlib.blake2b(base + head, digest_size=len(base)).digest()
+
+
+def bases_in(view: View, table: str) -> Iterator[bytes]:
+    """Yield the bases under which a table has rows, in order."""
+    start: bytes | None = b""
+    while start is not None and (found := next(view.keys(table, start), None)) is not None:
+        yield found[:BASE_BYTES]
+        start = after_prefix(found[:BASE_BYTES])
