@@ -7,7 +7,6 @@ fragments of an earlier code or ring. Each chunk is checked against its name.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
@@ -20,6 +19,7 @@ from dynamo.features.codes.finding import WINDOW
 from dynamo.features.codes.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.codes.parity import compute
 from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.rules.words import count_spare
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.poll import Inquiry, Poll
@@ -167,7 +167,7 @@ class FragmentReader:
             for stripe in reply.stripes:
                 for chunk in stripe.chunks:
                     self._stripes.setdefault(chunk, {})[stripe] = None
-        self.spare = _count_spare(found)
+        self.spare = count_spare((each for reply in found.values() for each in reply.fragments), 0)
         return {reply.layout for reply in found.values()}
 
     async def _gather(
@@ -249,9 +249,3 @@ def _compute_chunk(known: dict[int, bytes], index: int, size: int, digest: bytes
     if digest_of(data) != digest:
         raise MissingChunks((digest,))
     return data
-
-
-def _count_spare(found: dict[str, FoundReply]) -> int:
-    """Return how many members a file can lose by the best of its codes, or -1 if it is lost."""
-    parts = {(k, i if k > 1 else name) for name, a in found.items() for k, i in a.fragments}
-    return max((count - k for k, count in Counter(k for k, _ in parts).items()), default=-1)

@@ -39,7 +39,7 @@ def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
     k shrinks until there are k+m hosts and, with several zones, no zone needs more than m of them.
     m never shrinks. If k reaches 1, the holders are the owners, each with a full copy.
     """
-    zones = Counter({host_of(member.name): member.zone for member in ring.members}.values())
+    zones = _zone_sizes(ring)
     usable = len(ring.hosts) if len(zones) < 2 else sum(min(n, setting.m) for n in zones.values())
     k = min(setting.k, usable - setting.m)
     return (k, k + setting.m) if k > 1 else (1, min(copies, len(ring.hosts)))
@@ -104,7 +104,7 @@ class CodePlan:
 
     def zones_survived(self) -> tuple[int, int]:
         """Return the number of zones that a coded file can lose, and a file with full copies."""
-        sizes = Counter({host_of(m.name): m.zone for m in self.ring.members}.values())
+        sizes = _zone_sizes(self.ring)
         # The ranking takes the zones in turn, and so spreads the holders as evenly as it can.
         turns = sorted((turn, zone) for zone, size in sizes.items() for turn in range(size))
         held = Counter(zone for _, zone in turns[: self.terms.holders])
@@ -159,3 +159,8 @@ def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
         if index not in taken and name not in taken.values():
             taken[index] = name
     return tuple(taken[index] for index in range(len(members)))
+
+
+def _zone_sizes(ring: Ring) -> Counter[str]:
+    """Return the number of hosts in each zone."""
+    return Counter({host_of(member.name): member.zone for member in ring.members}.values())
