@@ -1,4 +1,4 @@
-"""What a range and a HEAD cost in a file of 256 MiB and in one of 20 GiB, on three nodes.
+"""Measures a range and a HEAD in a file of 256 MiB and in one of 20 GiB, on three nodes.
 
 To upload 20 GiB would take minutes. So the stopped nodes get a record that names the chunks of the
 smaller file 80 times. One client sends the requests, and checks the bytes of each range.

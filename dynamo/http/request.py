@@ -139,7 +139,7 @@ class Request(WebRequest):
     """The name of the operation, if the route has several, as that of S3 has."""
 
     timeline: Timeline | None = None
-    """Where a client's request has spent its time since `begun`. A peer's has none."""
+    """The waits of a client's request since `begun`. A peer's has none."""
 
     more_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Headers that the response has besides those of the handler."""

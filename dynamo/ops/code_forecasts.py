@@ -16,7 +16,7 @@ class FragmentMoves(NamedTuple):
 
     bytes: int = 0
     most_bytes: int = 0
-    """What the member gets that gets most."""
+    """The most that one member gets."""
 
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()

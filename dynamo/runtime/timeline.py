@@ -1,4 +1,4 @@
-"""Where a client's request spends its time.
+"""Notes where a client's request spends its time.
 
 The server makes a `Timeline` the `current` one while it starts a handler. Twisted runs a coroutine
 in the context in which it began, so whatever makes the handler wait finds the timeline without an

@@ -31,7 +31,7 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     """A line of the audit log. Fields without a value are left out."""
 
     time: str = ""
-    """When the request ended."""
+    """The time at which the request ended."""
 
     key: str
     """The id of the access key, or `admin`, `metrics`, `nobody`, `lifecycle`, or `everybody` if

@@ -105,7 +105,7 @@ class _Code(msgspec.Struct):
     """True if the code that is asked for survives fewer nodes or zones than full copies."""
 
     says: str
-    """What large files take and survive, in sentences for people."""
+    """Sentences that say what large files take and survive."""
 
     coded_bytes: int = 0
     """The size of the files that lie in fragments."""
@@ -165,7 +165,7 @@ class _CodedVersion(msgspec.Struct):
     """The members that its content can lose now. It is negative if it cannot be read."""
 
     says: str = ""
-    """How it lies, in sentences for people. Empty if no code concerns it."""
+    """Sentences that say how the version lies. Empty if no code concerns it."""
 
 
 class _Fragments(msgspec.Struct):

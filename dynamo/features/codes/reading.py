@@ -96,7 +96,7 @@ class FragmentReader:
     record_id: RecordId
     recent: RecentChunks | None = None
     spare: int | None = None
-    """How many more members the file could have lost at the last search. None before that."""
+    """The further members that the file could have lost at the last search. None before that."""
 
     _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that have said to have each chunk."""

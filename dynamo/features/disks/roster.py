@@ -75,7 +75,7 @@ class DiskRoster(Roster):
         self._opening: dict[int, int] = {}
         """The same for each process that has not started yet."""
         self._own_faults: dict[int, str] = {}
-        """What the process of each disk has last found wrong with it."""
+        """The fault that the process of each disk has found last."""
         self._running: set[int] = set()
         self._first: ProcessStatus | None = None
         self._emptied: set[str] = set()

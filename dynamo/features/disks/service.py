@@ -103,7 +103,7 @@ class DiskPlan(msgspec.Struct):
     """True if the removed disk is dead, so that its copies come from other nodes."""
 
     loss: str | None
-    """What may be lost."""
+    """The files that may be lost."""
 
     restarts: bool
     """True if the node starts again, which it does at its first change of disks."""
@@ -187,7 +187,7 @@ class DiskService:
 
 
 class _Draft:
-    """One change, with what this node knew when it was asked. Its methods may run in a thread."""
+    """A change, with what this node knew when it was asked. Its methods may run in a thread."""
 
     def __init__(
         self,

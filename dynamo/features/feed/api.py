@@ -45,7 +45,7 @@ class _Change(msgspec.Struct):
     size: int | UnsetType = UNSET
     etag: str | UnsetType = UNSET
     author: Author | UnsetType = UNSET
-    """Who has made this version, or has deleted the file, if that is known."""
+    """The author of this version or of the delete, if that is known."""
 
 
 class _ChangePage(msgspec.Struct):

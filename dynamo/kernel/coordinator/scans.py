@@ -220,7 +220,7 @@ class NodeScan:
     nodes: frozenset[str] | None
     """All nodes that the listing asks. None if this one is asked only for its hinted records."""
     _unfetched: deque[tuple[peer_messages.Scan, Entries]]
-    """What follows `entries`: requests that were not sent yet, each with the keys behind it."""
+    """The requests behind `entries` that were not sent yet, each with the keys behind it."""
     _timeout: float
     _begun: bool = False
     entries: Entries = attrs.field(factory=deque)

@@ -80,7 +80,7 @@ class DiskJson(msgspec.Struct):
 
     state: Literal["well", "joining", "leaving", "restoring", "full", "away"]
     fault: str | None
-    """Why it cannot be used, such as "is read-only"."""
+    """The reason why it cannot be used, such as "is read-only"."""
 
     size: int
     """The bytes of its file system. While that is not known, those by which it has its share."""

@@ -48,7 +48,7 @@ class SpeedWatch:
     _step: float = 0.0
     _lost_s: float = 0.0
     _round_trips: dict[str, tuple[tuple[float, float], ...]] = attrs.field(factory=dict)
-    """When the last questions to each member were asked, and when they were answered."""
+    """The times at which the last questions to each member were asked and answered."""
 
     @property
     def report(self) -> SpeedReport:

@@ -1,4 +1,4 @@
-"""One run of `dynamo backup make`."""
+"""Saves a cluster in a folder: `dynamo backup make`."""
 
 from __future__ import annotations
 

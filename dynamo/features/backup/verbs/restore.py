@@ -1,4 +1,4 @@
-"""One run of `dynamo backup restore`."""
+"""Fills a cluster from a backup: `dynamo backup restore`."""
 
 from __future__ import annotations
 

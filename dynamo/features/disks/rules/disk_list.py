@@ -73,7 +73,7 @@ class Sighting:
     """The result of a look at a folder."""
 
     fault: str = ""
-    """Why it cannot be read, as in `HostDisk`, or ""."""
+    """The reason why it cannot be read, as in `HostDisk`, or ""."""
 
     label: Label | None = None
     has_store: bool = False

@@ -62,7 +62,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     """The time from which on the change may stand for earlier writes of the file too."""
 
     author: Author | None = None
-    """Who has made the current version, or has deleted the file. None if that is not known."""
+    """The author of the current version or of the delete. None if that is not known."""
 
 
 class ChangePage(msgspec.Struct, frozen=True):

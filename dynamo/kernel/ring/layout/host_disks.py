@@ -20,7 +20,7 @@ from dynamo.kernel.ring.ring import RingMember
 
 
 class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One disk of a host."""
+    """A disk of a host."""
 
     index: int
     """The index of its member (`dynamo.kernel.hosts`)."""
@@ -37,7 +37,7 @@ class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
     operator sets either."""
 
     fault: str = ""
-    """Why it cannot be used now, as the rest of a sentence such as "is read-only", or ""."""
+    """Its present fault, as the rest of a sentence such as "is read-only", or ""."""
 
 
 @attrs.define(eq=False)

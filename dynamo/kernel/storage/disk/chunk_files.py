@@ -46,7 +46,7 @@ _HEAD = struct.Struct("<4sI32s")
 """The mark of a skippable frame, the length of its rest, and the chunk's name."""
 
 _ENTRY = struct.Struct("<II")
-"""Where the frame of a block ends in the file, and the checksum of the block."""
+"""The end of a block's frame in the file, and the checksum of the block."""
 
 _HEAD_BYTES_MAX = 4096
 _WINDOW: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 20}

@@ -26,7 +26,7 @@ class SyncTimes:
 
     seconds: Callable[[], float] = float
     _samples: tuple[tuple[float, float], ...] = ()
-    """When each ended, and how long it took."""
+    """The end and the length of each sync."""
 
     def measure(self, sync: Callable[[], object]) -> None:
         """Make a call that syncs, and note its time."""
