@@ -11,7 +11,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.row_codec import STATE
 from dynamo.sim.oracle.operations import CALM_S, OperationChecks
 from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Write
-from tests.sim.test_oracle_disk_registry import MADE, Drives, put
+from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
 
 CALM = 100.0
 
@@ -192,6 +192,24 @@ def test_a_strict_listing_shows_a_folder_exactly_while_it_has_a_file() -> None:
     run.did("d1", 4, 5, deletes=True, seen=frozenset({"w1"}))
     assert broken_by("k", begun=4.5) == broken_by(begun=6) == []
     assert broken_by("k", begun=6) == ["I9"]
+
+
+def test_only_a_file_whose_record_was_damaged_may_be_listed_as_unreadable() -> None:
+    """Invariants I2 and I9. The same goes for its folder."""
+    run = Run()
+    run.did("w1", 0, 1)
+    run.did("d1", 4, 5, deletes=True, seen=frozenset({"w1"}))
+    listings = (
+        listing(("k", ""), begun=6),
+        Listing("strict", "n2", 6, 7, (), None, None, "k", ("k",)),
+    )
+    run.registry.buckets["strict"] = run.registry.buckets["b"]
+    for damaged in (run.row() + b"2", run.row()):
+        run.registry.reread("n1", Spoilt({damaged: b"damaged"}))
+        for each in listings:
+            run.live.listed(each)
+        assert run.broken() == ["I2", "I9"]
+    assert run.live.excused == {"listed after damage": 2}
 
 
 def ended(begun: float, status: int, word: str = "", patience: float = 12.0) -> Outcomes:

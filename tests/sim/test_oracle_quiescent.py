@@ -181,9 +181,14 @@ class StubNode:
         self.starts = 1
         self.uses = ChunkUses()
         self.drive = self.reactor = self.machine = self.schedule = self.node = self.records = self
+        self.kernel = self.background = self.runner = self
+        self.state = "idle"
         self.hosts = {"n1": self, "n2": self}
         self.ends: list[int] = []
         self.now = 0.0
+
+    def status(self, task: str) -> StubNode:
+        return self
 
     def view(self) -> StubNode:
         return self
@@ -232,6 +237,21 @@ def test_a_chunk_of_a_running_download_may_stay() -> None:
     checks._freed("n1")
     assert run.broken() == []
     assert run.live.excused == {"chunks of a download whose node died": 1}
+
+
+def test_the_checks_wait_for_a_chunk_only_while_its_node_cannot_know_that_it_is_unused() -> None:
+    run = Run()
+    checks, there = at_rest(run)
+    there.state = "running"
+    assert not checks.is_freeing()
+    run.registry.mirrors["n1"].unnamed[b"chunk"] = 10.0
+    there.chunks[b"chunk"] = 9.0
+    assert checks.is_freeing()
+    there.state = "idle"
+    there.uses.add_upload(b"chunk", b"of a client")
+    assert not checks.is_freeing()
+    there.uses.add_upload(b"chunk")
+    assert checks.is_freeing()
 
 
 def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:

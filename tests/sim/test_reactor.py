@@ -271,10 +271,11 @@ def test_timers_and_writes_of_a_dead_process_have_no_effect() -> None:
     done: list[int] = []
     reactor = b.reactors["n1"]
     near, far = b.connect("n1", "n2")
-    reactor.callLater(1.0, done.append, 1)
+    timer = reactor.callLater(1.0, done.append, 1)
     reactor.end()
     near.transport.write(b"from beyond")
     b.world.run_for(2.0)
+    timer.cancel()  # As a coroutine does that is collected later.
     assert done == []
     assert far.got == b""
 

@@ -81,6 +81,8 @@ class DiskRegistry:
         self._targets: dict[bytes, str] = {}
         """Names of the nodes, by the id at the start of their hints' rows."""
         self._located: dict[bytes, Located] = {}
+        self._damaged: set[bytes] = set()
+        """Rows that were corrupt on any drive at any time."""
 
     def watch(self, name: str) -> Callable[[Changes], None]:
         """Return the function that takes the commits of a node's drive."""
@@ -121,6 +123,11 @@ class DiskRegistry:
             return True
         states = self.buckets[found.file[0]]
         return states[found.bucket.generation].deleted or max(states) > found.bucket.generation
+
+    def was_damaged(self, file: FileId) -> bool:
+        """Return True if a drive has had a corrupt record of a file, or of one of its versions."""
+        starts = tuple([row + b"\0" for _, row in self.rows(file)])
+        return any((row + b"\0").startswith(starts) for row in self._damaged)
 
     def without_purged(self, row: bytes, record: Record) -> Record:
         """Return a record without the tombstones and context entries that were purged anywhere."""
@@ -399,6 +406,8 @@ class DiskRegistry:
                 if data:
                     found = record_rows.decode(table, row, data)
                     kept[row] = found.record
+                    if found.is_corrupt:
+                        self._damaged.add(row)
                     if found.is_corrupt and kept is now.records:
                         # The node can get this record back from the other owners.
                         now.rotten[row] = before.seems(row)

@@ -28,6 +28,7 @@ class ListingChecks(FinalChecks):
 
         `shown` has the ids of the versions that reads of each key showed.
         """
+        shown = self._revived() | shown
         work = [
             (node, bucket, WHOLE if (number + turn) % 3 == 0 else PAGE)
             for number, bucket in enumerate(BUCKETS)
@@ -52,6 +53,15 @@ class ListingChecks(FinalChecks):
         self._folders(shown)
         self._totals()
         self._bucket_totals(Counter(bucket for (bucket, _), ids in shown.items() if ids))
+
+    def _revived(self) -> dict[FileId, frozenset[str]]:
+        """Return the writes of the coded files that an old disk has brought back without their
+        fragments. Such a file is listed, although it cannot be read."""
+        return {
+            file: frozenset(write.id for write in writes)
+            for file, writes in self.history.at.items()
+            if self.registry.coded.is_unreadable(file)
+        }
 
     def _folders(self, shown: dict[FileId, frozenset[str]]) -> None:
         """Check that listings with a delimiter have exactly the folders of the readable keys."""

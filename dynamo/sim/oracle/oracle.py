@@ -220,6 +220,7 @@ class Oracle:
             repair.resume()
         self.world.run_until(self.settled, STEP_S, SETTLE_S)
         self._finish_coding()
+        self.world.run_until(lambda: not rest.is_freeing(), STEP_S, SETTLE_S)
         rest.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
         if not self._nodes.is_whole():
             self.live.broken("I6", "Some nodes are down, or other nodes believe that they are.")

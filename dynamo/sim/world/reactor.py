@@ -143,7 +143,10 @@ class Reactor:
 
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused or busy, the call waits."""
-        if not self.dead and self.machine.admits(call):
+        if self.dead:
+            # It never runs. So it can be cancelled when the process's coroutines are collected.
+            call.due = True
+        elif self.machine.admits(call):
             take_turn(self.machine, call)
 
     # Network.

@@ -110,6 +110,10 @@ class ChunkUses:
         """Return True if a download needs the chunk."""
         return digest in self._read
 
+    def is_copied(self, digest: bytes) -> bool:
+        """Return True if the chunk is a copy from another member whose record has not come."""
+        return b"" in self._uploads.get(digest, ())
+
     def renew_reader(self, reader: str, digests: Iterable[bytes], until: float) -> list[bytes]:
         """Set which chunks a reader still needs. Return the chunks that may be freed now."""
         before = self._readers.pop(reader, None)
@@ -146,7 +150,7 @@ class ChunkUses:
         """Note that an upload relies on a chunk. Return the chunks that may be freed now.
 
         Without a name, the chunk is a copy from another member. Any record with the chunk ends this
-        use.
+        use. None comes if the file is replaced or coded meanwhile, and the use then falls silent.
         """
         self.renew_upload(upload)
         self.orphans.pop(digest, None)
