@@ -236,7 +236,7 @@ def test_a_chunk_of_a_running_download_may_stay() -> None:
     there.uses.renew_reader("reader", [b"chunk"], 300.0)
     checks._freed("n1")
     assert run.broken() == []
-    assert run.live.excused == {"chunks of a download whose node died": 1}
+    assert run.live.excused == {"chunks of a download": 1}
 
 
 def test_the_checks_wait_for_a_chunk_only_while_its_node_cannot_know_that_it_is_unused() -> None:
