@@ -15,11 +15,12 @@ It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the se
     plans       the code and the holders of each bucket, as this node knows them now
     asking      asks holders for their fragments; `holding` answers, and `building` makes them
     reading     gets chunks from fragments; `finding` tells where they are; `downloads` is the seam
+    stripes     makes a fragment's chunks from those of the file
     parity      computes chunks with vector instructions
     coding      the task that frees full copies
     rebuilding  the task that has lost fragments made again
     moving      the task that looks after this member's fragments, and frees those of others
     freeing     the task that frees the fragments of replaced and deleted files
     walking     what the first three tasks share
-    rules/      the setting, placement, parity, problems, forecasts and words, without I/O
+    rules/      the setting, placement, parity, cuts, problems, forecasts and words, without I/O
 """

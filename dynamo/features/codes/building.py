@@ -15,12 +15,11 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock, DeferredSemaphore
 
 from dynamo.errors import DynamoError, MissingChunks, NotReady, StorageFull
-from dynamo.features.codes.parity import make_parity
 from dynamo.features.codes.reading import FileLost, FragmentReader, Readers
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.features.codes.stripes import make_chunks
+from dynamo.kernel.model.formats.fragments import Cut, Fragment
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.chunk_references import require_chunks
@@ -31,8 +30,8 @@ from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.runtime.outcomes import all_results
 
 BUILDS_AT_ONCE = 4
-CHUNKS_AT_ONCE = 4
-"""Chunks of a data fragment that are fetched and written at the same time."""
+STRIPES_AT_ONCE, CHUNKS_AT_ONCE = 4, 16
+"""Most stripes on which a build works at the same time, and most chunks in these."""
 
 BUILDS_MAX = 256
 """Builds that a member keeps in memory. Further files have to wait."""
@@ -51,17 +50,19 @@ class Build:
     plan: CodePlan
     row: bytes
     fragment: Fragment
-    """It still lacks its parity."""
+    """It still lacks its parity and its cut."""
 
     reader: FragmentReader
     upload: bytes
     """The name under which its chunks are kept."""
 
     asked_at: float = 0.0
+    stripes: int = 0
     made: list[bytes] = attrs.field(factory=list)
-    """Its chunks so far."""
+    """The number of stripes that are done, and its chunks of these."""
 
     sizes: list[int] = attrs.field(factory=list)
+    cut: Cut | None = None
     error: DynamoError | None = None
     """The reason why its last slice has failed."""
 
@@ -72,8 +73,7 @@ class Build:
     @property
     def is_complete(self) -> bool:
         """Return True if all its chunks are made."""
-        k, index, chunks = self.fragment.k, self.fragment.index, self.fragment.chunks
-        return len(self.made) >= len(range(index if index < k else 0, len(chunks), k))
+        return self.stripes >= self.fragment.stripes
 
 
 @attrs.define(eq=False)
@@ -124,7 +124,7 @@ class Builder:
                 is_passing = isinstance(error, MissingChunks) and not isinstance(error, FileLost)
                 if build.is_complete or not is_passing:
                     self._end(build)
-            if not build.made:
+            if not build.stripes:
                 self._end(build)
 
     def drop_unwanted(self) -> None:
@@ -136,39 +136,22 @@ class Builder:
             if not build.turn.locked and (build.asked_at < oldest or not is_own):
                 self._end(build)
 
-    async def make_chunk(self, reader: FragmentReader, fragment: Fragment, number: int) -> bytes:
-        """Return the chunk that a stored fragment has of the stripe `number`."""
-        if fragment.index < fragment.k:
-            return await reader.fetch(fragment.chunks[number * fragment.k + fragment.index])
-        return (await self._make_parity(reader, fragment, number))[0]
-
     async def _make_next(self, build: Build) -> None:
-        fragment, done = build.fragment, len(build.made)
-        if fragment.index < fragment.k:
-            first, k = done * fragment.k + fragment.index, fragment.k
-            digests = list(fragment.chunks[first : first + CHUNKS_AT_ONCE * k : k])
-            chunks = await build.reader.fetch_all(digests)
-        else:
-            parity, sizes = await self._make_parity(build.reader, fragment, done)
-            digests, chunks = [digest_of(parity)], [parity]
-            build.sizes += sizes
-        view = self.readers.plans.view
-        write = view.replica(view.name).write_chunk
-        build.made += digests
-        await all_results(write(d, c, build.upload) for d, c in zip(digests, chunks, strict=True))
-
-    async def _make_parity(
-        self, reader: FragmentReader, fragment: Fragment, number: int
-    ) -> tuple[bytes, list[int]]:
-        """Return the parity chunk of a stripe, and the lengths of its data chunks."""
-        k = fragment.k
-        chunks = await reader.fetch_all(fragment.chunks[number * k : (number + 1) * k])
-        parity = await self.readers.in_thread(partial(make_parity, chunks, k, fragment.index))
-        return parity, [*map(len, chunks)]
+        fragment, view = build.fragment, self.readers.plans.view
+        count = min(STRIPES_AT_ONCE, max(CHUNKS_AT_ONCE // fragment.k, 1))
+        numbers = range(build.stripes, min(build.stripes + count, fragment.stripes))
+        made = await make_chunks(build.reader, fragment, numbers)
+        chunks = [chunk for each in made for chunk in each.chunks.items()]
+        build.stripes, build.cut = numbers.stop, made[-1].cut
+        build.made += [digest for digest, _ in chunks]
+        build.sizes += [size for each in made for size in each.sizes]
+        write = partial(view.replica(view.name).write_chunk, upload=build.upload, is_verified=True)
+        await all_results(write(digest, data) for digest, data in chunks)
 
     async def _store(self, build: Build) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
-        plan, plans, fragment = build.plan, self.readers.plans, build.fragment
+        plan, plans = build.plan, self.readers.plans
+        fragment = replace(build.fragment, cut=build.cut)
         if fragment.index >= fragment.k:
             fragment = replace(fragment, parity=tuple(build.made), sizes=tuple(build.sizes))
         record = fragment.as_record()

@@ -17,7 +17,7 @@ from dynamo.features.codes.messages import (
 )
 from dynamo.features.codes.rules.setting import K_MAX, large_versions
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.model.formats.fragments import Cut, Fragment, content_id
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -43,6 +43,7 @@ class Finder:
         fragments: dict[tuple[int, int], None] = {}
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
+        cuts: list[Cut] = []
         for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key):
             if op.digest not in fragment.chunks:
                 continue
@@ -50,11 +51,12 @@ class Finder:
             first, stop = max(at - K_MAX, 0) // k, (at + WINDOW) // k + 1
             own = fragment.own_chunks[first:stop]
             fragments[k, fragment.index] = None
+            cuts += [fragment.cut] if fragment.cut else []
             if fragment.index < k:
                 chunks |= dict.fromkeys(own)
             else:
                 stripes += [_stripe(fragment, first + n) for n in range(len(own))]
-        return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes))
+        return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts))
 
     def _describe(self, op: ListFragments) -> FragmentsReply:
         view = self.records.engine.view()
@@ -78,4 +80,4 @@ def _stripe(fragment: Fragment, number: int) -> Stripe:
     k = fragment.k
     part = slice(number * k, (number + 1) * k)
     parity = fragment.parity[number]
-    return Stripe(k, fragment.chunks[part], fragment.sizes[part], fragment.index, parity)
+    return Stripe(k, fragment.data_chunks[part], fragment.sizes[part], fragment.index, parity)

@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.features.codes.rules.placement import Terms
+from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
@@ -171,6 +172,9 @@ class FoundReply(PeerReply, frozen=True, tag=101):
 
     stripes: tuple[Stripe, ...]
     """The stripes of which it has a parity chunk."""
+
+    cuts: tuple[Cut, ...] = ()
+    """The last stripe of each of its fragments, if that is cut."""
 
 
 class YesReply(PeerReply, frozen=True, tag=102):

@@ -1,8 +1,9 @@
 """Gets the chunks of one file from whichever copies and fragments are left of it.
 
 A `FragmentReader` asks members what they have. It reads a chunk by its name if somebody has it, and
-otherwise computes it from k others of its stripe. It needs no plan for that, so it also finds
-fragments of an earlier code or ring. Each chunk is checked against its name.
+otherwise computes it from k others of its stripe. A chunk that was cut is joined from its pieces.
+The reader needs no plan for that, so it also finds fragments of an earlier code or ring. Each chunk
+is checked against its name.
 """
 
 from __future__ import annotations
@@ -19,8 +20,11 @@ from dynamo.features.codes.finding import WINDOW
 from dynamo.features.codes.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.codes.parity import compute
 from dynamo.features.codes.plans import Plans
+from dynamo.features.codes.rules.cutting import locate
 from dynamo.features.codes.rules.words import count_spare
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.model.chunk_spans import ChunkSpan
+from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.poll import Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
@@ -98,6 +102,9 @@ class FragmentReader:
     spare: int | None = None
     """The further members that the file could have lost at the last search. None before that."""
 
+    cuts: dict[Cut, None] = attrs.field(factory=dict)
+    """The known cuts of the last stripe. There are several while the code changes."""
+
     _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that have said to have each chunk."""
 
@@ -119,17 +126,23 @@ class FragmentReader:
 
     async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
         """Return some neighbouring data chunks. Raises `MissingChunks`, or even `FileLost`."""
-        plans, have = self.shared.plans, dict[bytes, bytes]()
+        have: dict[bytes, bytes] = {}
         async with self._turn:
             await self._gather(digests, have, SILENT_S)
             while lacking := [digest for digest in digests if digest not in have]:
-                near = plans.near(*self.record_id)
-                self._silent.update(plans.away(near))
-                await self._search(lacking[0], set(near) - self._silent, SEARCH_S)
+                await self._search_near(lacking[0])
                 await self._gather(lacking, have, SILENT_S)
                 if lacking[0] not in have:
                     await self._try_everybody(lacking[0], have)
         return [have[digest] for digest in digests]
+
+    async def find_cuts(self, digest: bytes, holder: str | None) -> None:
+        """Learn the `cuts` of the file with this chunk. Ask only `holder`, if it has a fragment."""
+        async with self._turn:
+            if holder is not None and self.spare is None:
+                await self._search(digest, {holder}, SEARCH_S)
+            if not (self._holders or self.cuts):
+                await self._search_near(digest)
 
     async def has_spare(self, digest: bytes) -> bool:
         """Return True if the file with this chunk could lose another of the members that are up."""
@@ -137,6 +150,12 @@ class FragmentReader:
         near = plans.near(*self.record_id)
         await self._search(digest, set(near).difference(plans.away(near)), SEARCH_S)
         return self.spare is not None and self.spare > 0
+
+    async def _search_near(self, digest: bytes) -> None:
+        plans = self.shared.plans
+        near = plans.near(*self.record_id)
+        self._silent.update(plans.away(near))
+        await self._search(digest, set(near) - self._silent, SEARCH_S)
 
     async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
         """Get a chunk with all members and all patience, or raise."""
@@ -162,6 +181,7 @@ class FragmentReader:
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
             self._holders, self._stripes = {}, {}
         for name, reply in found.items():
+            self.cuts |= dict.fromkeys(reply.cuts)
             for held in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
                 self._holders.setdefault(held, {})[name] = None
             for stripe in reply.stripes:
@@ -174,6 +194,19 @@ class FragmentReader:
         self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
     ) -> None:
         """Add to `have` those of the chunks that the known holders can send, or make up for."""
+        await self._gather_stored(digests, have, seconds)
+        for cut in list(self.cuts):
+            places = {d: locate(cut, d) for d in digests if d in cut.chunks and d not in have}
+            pieces = [span.digest for spans in places.values() for span in spans]
+            await self._gather_stored(pieces, have, seconds)
+            for digest, spans in places.items():
+                if all(span.digest in have for span in spans):
+                    have[digest] = await self.shared.in_thread(partial(_join, spans, have, digest))
+
+    async def _gather_stored(
+        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+    ) -> None:
+        """Do what `_gather` does, for chunks that lie in fragments as they are."""
         await all_results(self._read(digest, have, seconds) for digest in dict.fromkeys(digests))
         lacking = [d for d in dict.fromkeys(digests) if d not in have and d in self._stripes]
         decode = partial(self.shared.decodes.run, self._decode)
@@ -245,7 +278,14 @@ class FragmentReader:
 
 
 def _compute_chunk(known: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
-    data = compute(known, index)[:size]
+    return _verified(compute(known, index)[:size], digest)
+
+
+def _join(spans: Sequence[ChunkSpan], have: dict[bytes, bytes], digest: bytes) -> bytes:
+    return _verified(b"".join([have[s.digest][s.start : s.stop] for s in spans]), digest)
+
+
+def _verified(data: bytes, digest: bytes) -> bytes:
     if digest_of(data) != digest:
         raise MissingChunks((digest,))
     return data

@@ -15,8 +15,8 @@ from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.state.store_format import CODED_FILES, format_of
 from tests.features.codes.cluster import BODY, CHUNK, CodedCluster, content
 
-STORED = len(BODY) + 2 * 3 * CHUNK
-"""The bytes that `BODY` takes with 4+2: its three stripes have two parity chunks each."""
+STORED = len(BODY) + 2 * (2 * CHUNK + 38)
+"""The bytes that `BODY` takes with 4+2. Its third stripe has 150 bytes, and is cut."""
 
 
 def read_range(cluster: CodedCluster, at: str, start: int, stop: int) -> bytes:
@@ -44,16 +44,17 @@ def test_a_coded_file_takes_half_the_room_and_survives_any_two_losses() -> None:
         assert cluster.read_without(lost) == [BODY]
 
 
-def test_a_healthy_read_searches_nothing_and_a_degraded_one_gives_any_range() -> None:
-    cluster = CodedCluster()
+def test_a_healthy_read_asks_one_holder_and_a_degraded_one_gives_any_range() -> None:
+    cluster, ranges = CodedCluster(7), ((0, 1), (150, 160), (99, 401), (830, 840), (399, 950))
     cluster.store()
-    cluster.sent.clear()
-    assert cluster.bodies("n1", "k") == [BODY]
-    assert not [op for *_, op in cluster.sent if isinstance(op, FindChunks)]
+    for start, stop in ranges:
+        cluster.sent.clear()
+        assert read_range(cluster, cluster.ranking("k")[-1], start, stop) == BODY[start:stop]
+        assert sum(isinstance(op, FindChunks) for *_, op in cluster.sent) <= 1
     first, second, *_, entry = cluster.holders()
     cluster.cut(first)
     cluster.cut(second, known=False)
-    for start, stop in ((0, 1), (150, 160), (99, 401), (399, 950), (949, 950)):
+    for start, stop in (*ranges, (949, 950)):
         assert read_range(cluster, entry, start, stop) == BODY[start:stop]
     assert ("fragments_missing", "warn") in problems(cluster)
 
@@ -83,7 +84,9 @@ def test_small_young_and_unfinished_files_keep_their_copies() -> None:
 
 
 @pytest.mark.parametrize(
-    "body", [content(101), content(400), content(401), bytes(950), content(50) * 18]
+    "body",
+    [content(101), content(380), content(401), bytes(950), content(50) * 18],
+    ids=["cut", "not cut", "one piece", "zeros", "equal chunks"],
 )
 def test_short_stripes_and_equal_chunks_are_computed_too(body: bytes) -> None:
     cluster = CodedCluster()

@@ -13,6 +13,7 @@ from itertools import accumulate
 import attrs
 import msgspec
 
+from dynamo.features.codes.rules.cutting import longest_chunk
 from dynamo.features.codes.rules.setting import CODE, Setting, setting_of
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
@@ -137,8 +138,10 @@ class CodePlan:
 
     def stored_bytes(self, version: Version) -> int:
         """Return about how many bytes the fragments of a version take on all disks together."""
-        whole, rest = divmod(version.size, self.k * version.chunk_size)
-        parity = whole * version.chunk_size + min(rest, version.chunk_size)
+        length = version.chunk_size
+        whole, rest = divmod(version.size - 1, self.k * length)
+        last = [length] * (rest // length) + [rest % length + 1]
+        parity = whole * length + longest_chunk(self.k, whole + 1, last)
         return version.size + self.spare * parity
 
 

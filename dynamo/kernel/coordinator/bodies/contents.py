@@ -241,7 +241,8 @@ class FileContents:
         if not version.chunk_size:
             return _at_once(version.body[start:stop])
         bodies, spans = self.bodies, ChunkSpans(version, listed, start, stop)
-        lease = ChunkLease(bodies.rng.randbytes(12).hex(), spans.digests, keepers, bodies.clock)
+        reader = bodies.rng.randbytes(12).hex()
+        lease = ChunkLease(reader, spans.digests, origin, keepers, bodies.clock)
         return send_spans(spans, origin, lease, bodies.budget)
 
     def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, list[Replica]]:

@@ -19,7 +19,7 @@ stops reading costs the memory of a piece, not of a whole chunk.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
@@ -51,10 +51,17 @@ class ChunkLease:
     """
 
     def __init__(
-        self, reader: str, digests: Sequence[bytes], keepers: Sequence[Replica], clock: IReactorTime
+        self,
+        reader: str,
+        digests: Sequence[bytes],
+        origin: ChunkOrigin,
+        keepers: Sequence[Replica],
+        clock: IReactorTime,
     ) -> None:
         self._reader = reader
         self._digests = digests
+        self._origin = origin
+        self._pieces: Mapping[bytes, Sequence[bytes]] = {}
         self._keepers = keepers
         self._clock = clock
         self._timer: IDelayedCall | None = None
@@ -65,14 +72,16 @@ class ChunkLease:
 
     async def acquire(self) -> list[bytes]:
         """Have the owners keep the chunks. Return the digests of chunks that no owner has."""
-        self._lacking = set(self._digests)
+        self._pieces = pieces = await self._origin.find_pieces(self._digests)
         if not self._keepers:
             return list(self._digests)
+        self._lacking = set(self._digests).difference(pieces).union(*pieces.values())
         self._timer = self._clock.callLater(RENEW_S, self._renew)
         for asked in self._tell(self._digests, KEEP_S):
             asked.addBoth(self._answered)
         self._told.addTimeout(PATIENCE_S, self._clock, lambda result, seconds: None)
         await self._told
+        self._lacking |= {d for d in pieces if not self._lacking.isdisjoint(pieces[d])}
         return [digest for digest in self._digests if digest in self._lacking]
 
     def release(self) -> None:
@@ -82,9 +91,11 @@ class ChunkLease:
             timer.cancel()
             for asked in self._tell((), 0.0):
                 asked.addErrback(lambda _: None)  # Without this message the lease runs out anyway.
+        self._keepers = ()  # An `acquire` that is under way must keep nothing.
 
     def _tell(self, digests: Sequence[bytes], seconds: float) -> list[Deferred[Any]]:
-        op = ChunksKeep(self._reader, tuple(digests), seconds)
+        pieces = [piece for d, its in self._pieces.items() if d in digests for piece in its]
+        op = ChunksKeep(self._reader, (*digests, *pieces), seconds)
         return [keeper.call(op) for keeper in self._keepers]
 
     def _answered(self, reply: Any) -> None:
@@ -114,6 +125,9 @@ class ChunkOrigin(Protocol):
     async def fetch_whole(self, digest: bytes) -> bytes:
         """Return all bytes of a chunk. Raises `MissingChunks`."""
 
+    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+        """Return those of the chunks that a code has cut, each with the names of its pieces."""
+
 
 class ChunkSource:
     """The nodes that may have the chunks of one file, in the order in which to ask them.
@@ -141,6 +155,10 @@ class ChunkSource:
     async def fetch_whole(self, digest: bytes) -> bytes:
         """Return all bytes of a chunk, as `fetch` does."""
         return await self._ask(digest, 0, None, "")
+
+    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+        """Return nothing, because full copies are not cut."""
+        return {}
 
     async def _ask(self, digest: bytes, start: int, stop: int | None, first: str) -> bytes:
         holders = self._holders

@@ -272,7 +272,7 @@ class BodyTransfer:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in stored.holders]
         source, spread = stored.origin or self.source(holders), self._fan_out(targets, write)
-        lease = ChunkLease(spread.upload.hex(), stored.chunks, holders, self.clock)
+        lease = ChunkLease(spread.upload.hex(), stored.chunks, source, holders, self.clock)
         is_kept = False
 
         async def fetch(digest: bytes) -> bytes:

@@ -1,0 +1,62 @@
+"""The last stripe of a small file, which is cut into equal pieces.
+
+A parity chunk is as long as the longest chunk of its stripe. With 4+2, the ninth MiB of a file
+would so take three. Cut into four pieces, it takes one and a half.
+
+All holders must cut alike. So the rule depends only on k and the bytes, and must never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from blake3 import blake3
+
+from dynamo.kernel.model.chunk_spans import ChunkSpan
+from dynamo.kernel.model.formats.fragments import Cut
+
+STRIPES_MAX = 6
+"""Stripes of the largest file that is cut. In a larger one, it would save little."""
+
+PADDING_MAX = 1 / 8
+"""The part of a file by which its last stripe may be too short before it is cut."""
+
+
+def may_cut(k: int, stripes: int) -> bool:
+    """Return True if it depends on the lengths of its chunks whether the last stripe is cut."""
+    return k > 1 and stripes <= STRIPES_MAX
+
+
+def longest_chunk(k: int, stripes: int, sizes: Sequence[int]) -> int:
+    """Return the length of the parity of a last stripe whose chunks have these `sizes`."""
+    longest, total = max(sizes), sum(sizes)
+    file_bytes = (stripes - 1) * k * longest + total
+    is_cut = may_cut(k, stripes) and k * longest - total > PADDING_MAX * file_bytes
+    return -(-total // k) if is_cut else longest
+
+
+def cut_stripe(
+    k: int, stripes: int, digests: Sequence[bytes], chunks: Sequence[bytes]
+) -> tuple[Cut, list[bytes]] | None:
+    """Return the cut of a last stripe and its pieces, or None if it stays as it is."""
+    sizes = tuple(map(len, chunks))
+    length = longest_chunk(k, stripes, sizes)
+    if length == max(sizes):
+        return None
+    whole = b"".join(chunks)
+    pieces = [whole[at : at + length] for at in range(0, len(whole), length)]
+    names = tuple([blake3(piece).digest() for piece in pieces])
+    return Cut(tuple(digests), sizes, names, length), pieces
+
+
+def locate(cut: Cut, digest: bytes, start: int = 0, stop: int | None = None) -> list[ChunkSpan]:
+    """Return the spans of the pieces that have the bytes of a chunk, or those in a range."""
+    at, length, spans = cut.chunks.index(digest), cut.piece_bytes, []
+    begins = sum(cut.sizes[:at])
+    start, stop = begins + start, begins + (cut.sizes[at] if stop is None else stop)
+    for number in range(start // length, -(-stop // length)):
+        offset = number * length
+        size = min(length, sum(cut.sizes) - offset)
+        inside = max(start - offset, 0), min(stop - offset, size)
+        spans.append(ChunkSpan(number, cut.pieces[number], size, *inside))
+    return spans
