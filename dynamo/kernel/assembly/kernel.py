@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from twisted.internet.defer import maybeDeferred
 
-from dynamo.errors import StorageFault
+from dynamo.errors import DynamoError, StorageFault
 from dynamo.http.listening import within
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -55,8 +55,16 @@ class Kernel:
         self.peer_port = PeerPort(*given, self.cluster, self.replica, self.limits)
         self.peer_port.open()
         self.join()
+        self.cluster.view.watch_ring(self._mark_dots)
+        self._mark_dots()
         self.env.pauses.start()
         self.background.start()
+
+    def _mark_dots(self) -> None:
+        """Store the marker for open dots while the disk works. Writes need it if that stalls."""
+        if len(self.cluster.view.ring.hosts) > 1:
+            # The self-check reports a disk that cannot be written.
+            self.replica.reserver.ready().addErrback(lambda failure: failure.trap(DynamoError))
 
     def join(self) -> None:
         """Open the port for gossip, and look for the other members."""

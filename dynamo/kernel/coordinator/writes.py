@@ -6,7 +6,7 @@ merging it twice changes nothing. The version gets its dot in one of two ways:
 
 - If the entry node is an owner, it stores the version with a dot of its own, and sends it only
   after that. So a crash can never make it use the same dot twice. A fallback does the same if the
-  client sent a context.
+  client sent a context. If the disk stalls, the write goes on without it (`own_writes`).
 - Any other entry node asks an owner to reserve a dot (`dynamo.kernel.model.reservations`). A
   reservation changes no record. So if the owner is silent for a moment, the next one can be asked,
   and the first answer is used.
@@ -28,6 +28,7 @@ from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, Stora
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
 from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.own_writes import DiskStalls, OwnWrite, OwnWrites
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
@@ -72,6 +73,7 @@ class WriteCoordinator:
     older: OlderMembers | None = None
     reader: ReadCoordinator = attrs.field(init=False)
     retries: ClientRetries = attrs.field(init=False)
+    _own: OwnWrites = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
     """Time at which the node last took a new actor name because too many dots were open."""
     _writes: int = 0
@@ -80,6 +82,7 @@ class WriteCoordinator:
     def __attrs_post_init__(self) -> None:
         self.reader = ReadCoordinator(self.replication)
         self.retries = ClientRetries(self.replication, self.reader)
+        self._own = OwnWrites(self.reserver, self.replication.clock)
 
     async def write(self, order: WriteOrder) -> WriteResult:
         """Store a version or delete a file, and return when W replicas have acknowledged.
@@ -158,7 +161,9 @@ class WriteCoordinator:
         blind = preference.owners[order.quorum.kept :]
         if not preference.all_healthy:
             blind += tuple(target.name for target in preference.targets if target.fallback_for)
-        if blind and order.context is None:
+        if self._own.is_stalled:
+            names.sort(key=lambda name: (name in blind, name == me))
+        elif blind and order.context is None:
             names.sort(key=lambda name: (name in blind, name != me))
         elif me in names:
             names.remove(me)
@@ -171,6 +176,8 @@ class WriteCoordinator:
         With a reserved dot all disks sync at the same time, but the node has more work. Where
         siblings are kept, it would also double the actors in the contexts that clients carry.
         """
+        if self._own.is_stalled:
+            return False
         quorum = order.quorum
         gains = quorum.keeps_latest and quorum.w > 1 and preference.all_healthy
         return not gains or self._writes > FEW_WRITES or order.may_meet_others
@@ -205,6 +212,11 @@ class WriteCoordinator:
                 stamp = await self._raise_stamp(order, preference, stamp, me)
             claims = self.reserver.reservations.claims(record_id, order.write)
             require_client(order.client_left)
+            if self._own.is_stalled:
+                raise DiskStalls
+            # Once on disk, the version has to reach the other replicas, even if the client goes.
+            spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
+            own = OwnWrite(spread)
             stored = replication.records.store_client_write(
                 *record_id,
                 order.draft,
@@ -217,14 +229,17 @@ class WriteCoordinator:
                 author=order.author,
                 owner=me in preference.all_owners,
                 missed_by=preference.owners_to_hint(me),
+                on_made=partial(self._own.note_record, own),
             )
-            # Once on disk, the version has to reach the other replicas, even if the client goes.
-            spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
-            waiting_for(me, stored).addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
+            if len(replication.view.ring.hosts) > 1:
+                self._own.watch(own)
+            waiting_for(me, stored).addBoth(self._own.end, own)
             await spread.answered
         except (StorageFault, Overloaded) as error:
             if spread is not None and spread.record is not None:
                 raise
+            if isinstance(error, DiskStalls):
+                others = [*others, me]  # It may be the only owner, and its disk only slow.
             return await self._publish(order, preference, stamp, since, others, error)
         assert spread.record is not None
         return _result(order, spread.record, spread, me)

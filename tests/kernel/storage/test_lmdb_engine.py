@@ -205,14 +205,18 @@ def test_a_store_that_fills_its_map_names_the_limit(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_the_lock_file_is_not_used_where_a_change_needs_room(
+def test_reads_write_nothing_to_the_disk(engine: LmdbEngine, tmp_path: Path) -> None:
+    """They would hang with a disk that takes no writes."""
+    rewrite(engine, 1)
+    assert engine.view().get("records", b"k")
+    assert not any(next(tmp_path.rglob("lock.mdb")).read_bytes())
+
+
+def test_the_reserve_is_ballast_where_a_change_needs_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There the reserve is ballast."""
-    for module in (lmdb_opening, reserve):
-        monkeypatch.setattr(module, "writes_in_place", lambda path: False)
+    monkeypatch.setattr(reserve, "writes_in_place", lambda path: False)
     engine = LmdbEngine(tmp_path, held_bytes=4 << 20)
     rewrite(engine, 2)
-    assert not any((tmp_path / "lock.mdb").read_bytes())
     assert sum(path.stat().st_size for path in (tmp_path / "reserve").iterdir()) == 4 << 20
     engine.close()

@@ -1,9 +1,9 @@
 """Opens LMDB in a way that suits the machine: the size of its map, and the place of its lock file.
 
-LMDB notes its readers in `lock.mdb`, which it writes as memory. If the file system has no room for
-such a write, the system kills the process. Allocating the file beforehand only helps where files
-are changed in place. Elsewhere, as on btrfs and ZFS, the lock file lies in memory. Only this
-process needs it, because `DirectoryLock` keeps other nodes out.
+LMDB notes its readers in `lock.mdb`, which it writes as memory. On a disk that takes no writes,
+each read would then hang. On a full one, the system may kill the process. So the lock file lies in
+memory, if the system has a folder for that. Only this process needs it, because `DirectoryLock`
+keeps other nodes out.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 import lmdb
 
 from dynamo.kernel.storage.disk.engine import TABLES
-from dynamo.kernel.storage.disk.files import disk_space, writes_in_place
+from dynamo.kernel.storage.disk.files import disk_space
 
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
@@ -50,11 +50,13 @@ def open_environment(folder: str, map_bytes: int) -> Any:
     """Open or make the store in a folder. Raises `lmdb.Error` or `OSError`."""
     data = os.path.abspath(os.path.join(folder, DATA_FILE))
     os.close(os.open(data, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
-    is_usable = _make_lock_file(os.path.join(folder, LOCK_FILE))
-    if (is_usable and writes_in_place(folder)) or not os.access(MEMORY_FOLDER, os.W_OK):
+    _make_lock_file(os.path.join(folder, LOCK_FILE))
+    try:
+        in_memory = tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER)
+    except OSError:
         return _open(folder, map_bytes)
     # LMDB looks for both files in one folder. It keeps them open, so the folder can go at once.
-    with tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER) as stand_in:
+    with in_memory as stand_in:
         os.symlink(data, os.path.join(stand_in, DATA_FILE))
         is_usable = _make_lock_file(os.path.join(stand_in, LOCK_FILE))
         return _open(stand_in if is_usable else folder, map_bytes)

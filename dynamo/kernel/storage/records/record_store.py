@@ -108,6 +108,9 @@ class RecordStore(RecordReader):
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
+    spent_actor: str = attrs.field(default="", init=False)
+    """A name under which this node has sent a dot that its disk has not taken, or ""."""
+
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
     _summary: CommitSummary = attrs.field(init=False)
@@ -149,13 +152,15 @@ class RecordStore(RecordReader):
         author: str = "",
         owner: bool = True,
         missed_by: Sequence[str] = (),
+        on_made: Callable[[Transaction, Record, str], None] | None = None,
     ) -> Deferred[Record]:
         """Give a client's write its dot and store it. The Deferred fires with the new record.
 
         `draft` is None for a delete, and `write` is then the id of a delete that the client may
         repeat, and `author` its author. A write without `context` replaces everything stored here,
         and also the open dots in `claims`. If this node is not an `owner` of the key, it stores the
-        record as fallback. The owners in `missed_by` get hints.
+        record as fallback. The owners in `missed_by` get hints. `on_made` gets the record and
+        the name of the actor epoch inside the commit, and may raise to undo the write.
 
         The Deferred fails with `Corrupt` if the stored record is corrupt, because the write could
         not replace it correctly. If no node can repair that record, the write goes ahead.
@@ -168,6 +173,8 @@ class RecordStore(RecordReader):
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             if bucket_id in self.buckets.gone:
                 raise NoSuchBucket(self.buckets.gone[bucket_id])
+            if self.spent_actor and self.spent_actor == actor_epochs.current_actor(txn, actor):
+                actor_epochs.next_actor_epoch(txn)
             known = old = load_for_write(txn, effects, table, bucket_id, key)
             other = load_for_write(txn, effects, beside, bucket_id, key)
             if other.has_history():
@@ -186,6 +193,8 @@ class RecordStore(RecordReader):
             for target in missed_by:
                 hints.put_hint(txn, effects, target, bucket_id, key)
             note_chunks(effects, came, new)
+            if on_made is not None:
+                on_made(txn, told, actor_epochs.next_signature(txn, actor).actor)
             return told
 
         stored = self.submit_versions((bucket_id, key), came, [table], job)

@@ -46,6 +46,8 @@ class DotReserver:
     _marked: bool = False
     """True if the marker is on disk."""
 
+    _keeps_marker: bool = False
+
     _waiting: list[Deferred[Any]] = attrs.field(factory=list)
     """Callers of `renew` that wait for the new actor epoch."""
 
@@ -60,6 +62,11 @@ class DotReserver:
             lambda txn, _: actor_epochs.note_open_dots(txn), frees_space=True
         )
         return marked.addCallback(self._mark)
+
+    def keep_marker(self) -> bool:
+        """Return True if the marker is on disk. It then stays, also at a stop."""
+        self._keeps_marker = self._marked
+        return self._marked
 
     def reserve(
         self,
@@ -147,7 +154,7 @@ class DotReserver:
 
     def close(self) -> Deferred[Any]:
         """Remove the marker if no dot is reserved. The next process then keeps this actor epoch."""
-        if not self._marked or self.reservations:
+        if not self._marked or self._keeps_marker or self.reservations:
             return succeed(None)
         return self.records.submit(
             lambda txn, _: actor_epochs.note_no_open_dots(txn), frees_space=True
