@@ -63,6 +63,17 @@ class MemoryLease:
         self._budget = budget
         self._size = size
 
+    @property
+    def is_wanted(self) -> bool:
+        """True while streams wait for memory of the same budget."""
+        return self._budget.streams_waiting > 0
+
+    def __enter__(self) -> None:
+        """Keep the bytes until the end of a `with` block."""
+
+    def __exit__(self, *_: object) -> None:
+        self.free()
+
     def free(self) -> None:
         """Give the bytes back to the budget."""
         size, self._size = self._size, 0

@@ -1,6 +1,7 @@
 """The API for other nodes of the cluster, on the cluster port.
 
     POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.batches`)
+    POST /peer/chunks           store some chunks (`dynamo.kernel.wire.chunk_batches`)
     GET|PUT /peer/chunks/HEX    read or store one chunk of a large file, named by its digest.
                                 `?range=START-STOP` asks a GET for only these bytes, with 206.
                                 `?upload=HEX` names the upload for which a PUT stores it
@@ -18,6 +19,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
+
+from twisted.internet.defer import Deferred
 
 from dynamo.errors import (
     Corrupt,
@@ -26,11 +30,10 @@ from dynamo.errors import (
     NotReady,
     PeerBroke,
     StorageFault,
-    StorageFull,
 )
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
-from dynamo.http.request_body import BufferedBody, read_all
+from dynamo.http.request_body import SMALL_READ, BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.gossip.datagram_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.kernel.interfaces import LocalMember
@@ -40,13 +43,21 @@ from dynamo.kernel.replica.local import LocalReplica, fit_replies
 from dynamo.kernel.ring.layout.layout import are_compatible
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
+from dynamo.kernel.wire.chunk_batches import (
+    CHUNK_BYTES_MAX,
+    ListedChunk,
+    encode_statuses,
+    read_head,
+)
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
+from dynamo.runtime.byte_source import LARGE_READ
+from dynamo.runtime.memory_budget import MemoryLease
+from dynamo.runtime.outcomes import all_results
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
-CHUNK_BYTES_MAX = 4 * 1024 * 1024
 BYTES = [(b"Content-Type", b"application/octet-stream")]
 _RANGE = re.compile(rb"(\d{1,9})-(\d{1,9})")
 
@@ -95,8 +106,12 @@ class PeerApi:
             return self._stranger()
         wanted = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
         start, stop = (int(wanted[1]), int(wanted[2])) if wanted else (0, None)
+        size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
+        # The connection counts the answer afterwards, for as long as the peer has not taken it.
+        room = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:
-            data = await self._local.read_chunk(_bytes_of(name), start, stop)
+            with room:
+                data = await self._local.read_chunk(_bytes_of(name), start, stop)
             return Answer(206 if wanted else 200, BYTES, data)
         except StorageFault as error:
             return _refusal(404, error)
@@ -106,17 +121,34 @@ class PeerApi:
         body = await self._read(request, CHUNK_BYTES_MAX, "chunk")
         if body is None:
             return self._stranger()
-        room = request.site.budget.hold(len(body))  # So a slow disk slows the senders down.
         try:
             upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
-            await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
-        except StorageFull as error:
-            return _refusal(507, error)
-        except (MissingChunks, Corrupt) as error:
-            return _refusal(400, error)
-        finally:
-            room.free()
+            with request.site.budget.hold(len(body)):  # So a slow disk slows the senders down.
+                await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
+        except StorageFault as error:
+            return _refusal(_status_of(error), error)
         return json_answer({})
+
+    @app.route("/peer/chunks", methods=["POST"])
+    async def write_chunks(self, request: Request) -> Answer:
+        if not self._is_known(request):
+            return self._stranger()
+        writes: list[Deferred[int]] = []
+        for chunk in await read_head(request.body):
+            data = await request.body.read(chunk.size)
+            room = request.site.budget.hold(len(data))
+            writes.append(Deferred.fromCoroutine(self._store(chunk, data, room)))
+            del data  # The next chunk may have to wait for the memory of this one.
+        return Answer(200, BYTES, encode_statuses(await all_results(writes)))
+
+    async def _store(self, chunk: ListedChunk, data: bytes, room: MemoryLease) -> int:
+        """Store a chunk of a batch, free its memory, and return its status."""
+        with room:
+            try:
+                await self._local.write_chunk(chunk.digest, data, chunk.upload)
+            except DynamoError as error:
+                return _status_of(error)
+        return 200
 
     @app.route("/peer/state", methods=["POST"])
     async def state(self, request: Request) -> Answer:
@@ -172,6 +204,11 @@ class PeerApi:
         body = await read_all(request.body, limit, what)
         return body if self._allowed(request, body) else None
 
+    def _is_known(self, request: Request) -> bool:
+        """Return True if a request needs no signature."""
+        is_unsigned = HEADER.lower() not in request.head.fields
+        return request.isSecure() or (is_unsigned and self._allowed(request, b""))
+
     def _allowed(self, request: Request, body: bytes) -> bool:
         """Return True if the request's signature is valid, or none is needed."""
         if request.isSecure():
@@ -183,6 +220,11 @@ class PeerApi:
         signature = (request.header(HEADER.lower()) or "").encode("latin-1")
         now = self._wall_clock()
         return self._signer.verify(now, signature, request.method, request.uri, body)
+
+
+def _status_of(error: DynamoError) -> int:
+    """Return the status for a chunk that was not stored."""
+    return 400 if isinstance(error, MissingChunks | Corrupt) else error.http_status or 500
 
 
 def _refusal(status: int, error: DynamoError) -> Answer:

@@ -47,8 +47,8 @@ from dynamo.runtime.stalls import timed
 SCHEME = b"http://"
 CONNECT_S = 2.0
 IDLE_MAX = 64
-"""Idle connections that are kept open to one peer. Each chunk on its way needs one, and a handshake
-in TLS costs about as much as a chunk."""
+"""Idle connections that are kept open to one peer. Each chunk on its way may need one, and a
+handshake in TLS costs about as much as a chunk."""
 
 IDLE_S = 30.0
 """An idle connection is closed after this time, or at most twice this time. The peer would close it
@@ -79,19 +79,23 @@ _DONE = Failure(ResponseDone())
 
 @implementer(IBodyProducer)
 class WholeBody:
-    """The body of a request to a peer. It is in memory, and is written at once."""
+    """The body of a request to a peer. Its pieces are in memory, and are written at once."""
 
-    def __init__(self, data: bytes) -> None:
-        self.data, self.length = data, len(data)
+    def __init__(self, *pieces: bytes) -> None:
+        self.pieces, self.length = pieces, sum(map(len, pieces))
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
-        consumer.write(self.data)
+        for piece in self.pieces:
+            consumer.write(piece)
         return succeed(None)
 
     def pauseProducing(self) -> None:
         """Do nothing, because all is written."""
 
     resumeProducing = stopProducing = pauseProducing
+
+
+_NO_BODY = WholeBody()
 
 
 @implementer(IResponse)
@@ -284,15 +288,17 @@ class PeerAgent:
         """
         end = uri.index(b"/", len(SCHEME))
         peer = self._peers.get(uri[:end]) or self._add_peer(uri[:end])
-        data: bytes = b"" if bodyProducer is None else bodyProducer.data
+        body: WholeBody = bodyProducer or _NO_BODY
         lines = [b"%b %b HTTP/1.1\r\nHost: %b" % (method, uri[end:], peer.host)]
         if headers is not None:
             for name, values in headers.getAllRawHeaders():
                 lines += [b"%b: %b" % (name, value) for value in values]
         if method != b"GET":
-            lines.append(b"Content-Length: %d" % len(data))
+            lines.append(b"Content-Length: %d" % body.length)
         head = b"\r\n".join([*lines, b"\r\n"])
-        request = [head + data] if len(data) <= READ_BYTES else [head, data]
+        request = [head, *body.pieces]
+        if body.length <= READ_BYTES:
+            request = [b"".join(request)]
         if peer.idle:
             return peer.idle.pop().ask(request)
         if self._look is None:

@@ -19,6 +19,7 @@ from twisted.web.iweb import IResponse
 
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
+from dynamo.kernel.peers.peer_agent import WholeBody
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
@@ -28,6 +29,8 @@ OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
 
 SILENT_S = 1.0
 """If a request is cancelled after this many seconds of silence, that counts against the peer."""
+
+Body = bytes | WholeBody
 
 
 class PeerLink:
@@ -45,8 +48,14 @@ class PeerLink:
         self._timeouts: TimeoutQueue | None = None
         """One timer for all requests with the usual limit. Most members never need it."""
 
+    @property
+    def signs(self) -> bool:
+        """True if requests are signed, because the cluster has a secret and this way has no TLS."""
+        client = self._client
+        return client.signer.signs and not (client.has_tls and self._me.speaks_tls(self.name))
+
     async def ask(
-        self, method: str, path: str, body: bytes = b"", timeout: float | None = None
+        self, method: str, path: str, body: Body = b"", timeout: float | None = None
     ) -> tuple[int, bytes]:
         """Send one request, and return the status and the body of the answer.
 
@@ -88,7 +97,7 @@ class PeerLink:
             self._timeouts.expire()
 
     def _send(
-        self, method: str, url: EncodedURL, headers: Headers | None, body: bytes
+        self, method: str, url: EncodedURL, headers: Headers | None, body: Body
     ) -> Deferred[Any]:
         """Begin a request. Its answer is read once, so treq need not keep a copy."""
         return self._client.http.request(
@@ -102,8 +111,9 @@ class PeerLink:
             reactor=self._clock,
         )
 
-    def _sign(self, method: bytes, path: bytes, body: bytes) -> Headers:
+    def _sign(self, method: bytes, path: bytes, given: Body) -> Headers:
         """Return the headers that prove a request to be a member's."""
+        body = given if isinstance(given, bytes) else b"".join(given.pieces)
         now = self._client.wall_clock() + self._ahead_s
         headers = Headers({HEADER: [self._client.signer.sign(now, method, path, body)]})
         if len(body) > ANNOUNCED_FROM:

@@ -1,9 +1,9 @@
 """The stored data of another node, reached over peer HTTP.
 
-Requests wait in a queue for each `Lane`. Chunks are not queued. Each of them is a request of its
-own.
+Requests wait in a queue for each `Lane`. Chunks that are written have a queue of their own. Each
+chunk that is read is a request.
 
-`dynamo.kernel.peers.peer_link` sends each batch and each chunk.
+`dynamo.kernel.peers.peer_link` sends each request.
 """
 
 from __future__ import annotations
@@ -18,14 +18,17 @@ from twisted.internet.error import ConnectionLost
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.batch_queue import BatchQueue
-from dynamo.kernel.peers.peer_link import PeerLink
+from dynamo.kernel.peers.chunk_queue import ChunkQueue
+from dynamo.kernel.peers.peer_agent import WholeBody
+from dynamo.kernel.peers.peer_link import Body, PeerLink
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
+from dynamo.kernel.wire.chunk_batches import decode_statuses
 from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import ErrorReply
-from dynamo.kernel.wire.protocol import FORWARDED_WRITES, UNKNOWN
+from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, UNKNOWN
 
 REFUSALS = (400, 413)
 """The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
@@ -38,6 +41,7 @@ class RemoteReplica:
         self._client, self._me, self.name, self.address = client, me, name, address
         self._link, self._protocol = PeerLink(client, me, name, address), me.protocol
         self._queues: dict[Lane, BatchQueue] = {}
+        self._chunks: ChunkQueue | None = None
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         since = op.since
@@ -81,7 +85,13 @@ class RemoteReplica:
     def write_chunk(
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
-        return Deferred.fromCoroutine(self._write_chunk(digest, data, upload))
+        # A signature could only be checked when the peer has a whole batch in memory.
+        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self._link.signs:
+            status = Deferred.fromCoroutine(self._send_chunk(digest, data, upload))
+        else:
+            self._chunks = self._chunks or ChunkQueue(self._client.reactor, self._send_chunks)
+            status = self._chunks.put(digest, data, upload)
+        return status.addCallback(self._require_stored)
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
         path = "/peer/hello" + (f"?for={quote(asker)}" if asker else "")
@@ -123,7 +133,7 @@ class RemoteReplica:
             self._me.note_origin(origin)
         return replies
 
-    async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+    async def _ask(self, method: str, path: str, body: Body = b"") -> tuple[int, bytes]:
         """Send a request, and once more if its connection was reset.
 
         After a power cut of the peer, an idle connection is dead, and only a request shows that.
@@ -146,9 +156,16 @@ class RemoteReplica:
             raise PeerBroke(self.name, f"answered {code} to a request for a chunk")
         return data if code == 206 else data[start:stop]  # Earlier releases send all of it.
 
-    async def _write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
+    async def _send_chunk(self, digest: bytes, data: bytes, upload: bytes) -> int:
         path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")
         code, _ = await self._ask("PUT", path, data)
+        return code
+
+    async def _send_chunks(self, pieces: Sequence[bytes], count: int) -> Sequence[int]:
+        code, data = await self._ask("POST", "/peer/chunks", WholeBody(*pieces))
+        return decode_statuses(self.name, data, count) if code == 200 else [code] * count
+
+    def _require_stored(self, code: int) -> None:
         if code == 507:
             raise StorageFull(f"The disk of {self.name} is full.")
         if code != 200:

@@ -72,7 +72,11 @@ def peer_client(
     Requests to a `secured_address` use `tls`.
     """
     agent = PeerAgent(reactor, tls)
-    return HTTPClient(agent, NO_COOKIES, WholeBody), agent
+    return HTTPClient(agent, NO_COOKIES, _whole_body), agent
+
+
+def _whole_body(data: Any) -> WholeBody:
+    return data if isinstance(data, WholeBody) else WholeBody(data)
 
 
 @attrs.frozen(kw_only=True)

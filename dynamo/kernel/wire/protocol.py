@@ -42,6 +42,9 @@ DISK_SIZES = TWIN_TRIES
 CODED_FILES = TWIN_TRIES
 """Members keep fragments, and versions whose content lies in these."""
 
+CHUNK_BATCHES = TWIN_TRIES
+"""A member takes several chunks in one request."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

@@ -13,7 +13,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
-from dynamo.kernel.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
+    GATHER_S,
+    LAG_MAX,
+    SINGLE_CHUNKS,
+    WARM_CHUNKS,
+    WINDOW,
+)
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.coordinator.bodies.uploads import (
     BUSY_BYTES,
@@ -149,6 +155,55 @@ def test_an_upload_slows_down_if_fewer_than_w_replicas_keep_up() -> None:
     cluster.run(work)
     assert max(under_way) <= LAG_MAX
     assert cluster.stream("n2", "k") == body
+
+
+def count_stored_at_each_read(
+    cluster: TestCluster, pause_s: float, breaks_at: int | None = None
+) -> list[int]:
+    """Upload 18 small chunks with pauses. Return how many of them n2 has after each pause."""
+    bodies, seen = cluster.nodes["n1"].coordinator.bodies, list[int]()
+    bodies.inline_max, bodies.chunk_bytes = 99, 100
+
+    class Slow(Body):
+        async def read(self, size: int) -> bytes:
+            await deferLater(cluster.clock, pause_s if size else 0)
+            if len(seen) == breaks_at:
+                raise BadRequest("incomplete_body", "The client went.")
+            seen.extend(stored(cluster)[1:2] if size else ())
+            return await super().read(size)
+
+    body = b"".join(b"%100d" % number for number in range(18))
+    upload = Upload(body=Slow(body))
+    cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    assert cluster.stream("n2", "k") == body
+    return seen
+
+
+def test_the_chunks_of_a_long_and_fast_body_go_in_groups() -> None:
+    seen = count_stored_at_each_read(TestCluster(3), 0.01)
+    assert seen == [*range(SINGLE_CHUNKS), *[8] * 4, *[12] * 4, *[16] * 3]
+
+
+def test_no_chunk_waits_long_for_its_group() -> None:
+    assert count_stored_at_each_read(TestCluster(3), 2 * GATHER_S) == [*range(19)]
+
+
+def test_no_chunk_waits_for_its_group_while_memory_is_short() -> None:
+    cluster = TestCluster(3)
+    budget = cluster.nodes["n1"].coordinator.bodies.budget
+    room = budget.hold(CHUNK_BYTES)
+    waiting = Deferred.fromCoroutine(budget.take(budget.limit))
+    assert count_stored_at_each_read(cluster, 0.01) == [*range(19)]
+    room.free()
+    cluster.wait(waiting).free()
+
+
+def test_an_upload_that_fails_with_half_a_group_leaves_nothing() -> None:
+    cluster = TestCluster(3)
+    with pytest.raises(BadRequest):
+        count_stored_at_each_read(cluster, 0.01, breaks_at=SINGLE_CHUNKS + 2)
+    cluster.pass_time(5)
+    assert (stored(cluster), cluster.nodes["n1"].coordinator.bodies.budget.used) == ([0] * 3, 0)
 
 
 def count_chunks_in_flight(cluster: TestCluster, chunks: int) -> list[int]:

@@ -1,6 +1,9 @@
 """Sends the chunks of one upload to several replicas, each at its own speed.
 
-A target that is `LAG_MAX` chunks behind gets no more of them, and hinted handoff brings it the file
+The chunks go in *groups*. While a long body comes fast and all targets keep pace, a group has
+several chunks, which share a request to each peer. Otherwise it has one.
+
+A target that is `LAG_MAX` groups behind gets no more of them, and hinted handoff brings it the file
 later. If fewer than W targets keep up, the client has to wait.
 """
 
@@ -8,10 +11,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.interfaces import Replica
@@ -20,16 +23,26 @@ from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
 from dynamo.runtime.memory_budget import MemoryLease
+from dynamo.runtime.outcomes import all_results
 
 WINDOW = 3
-"""Chunks that may be on their way to the targets while the next one is read from the client."""
+"""Groups that may be on their way to the targets while the next one is read from the client."""
 
 WARM_CHUNKS = 4
 """Chunks after which one more may be on its way from a busy node, until there are `WINDOW`. There a
 short body would gain nothing by a full window, and requests behind it would wait longer."""
 
 LAG_MAX = 6
-"""Chunks that a target may be behind before it gets no more of them."""
+"""Groups that a target may be behind before it gets no more of them."""
+
+GROUP_CHUNKS = 4
+"""Chunks of the largest group."""
+
+SINGLE_CHUNKS = 8
+"""The first chunks of a body, which go alone. So a short body is stored while it arrives."""
+
+GATHER_S = 0.1
+"""Seconds for which the first chunk of a group waits for the others."""
 
 STRAGGLE_S = 1.0
 """Seconds for which an upload waits for the other targets when enough of them have all chunks."""
@@ -43,6 +56,12 @@ class _Piece(NamedTuple):
 
     target: str
     number: int
+
+
+class _Chunk(NamedTuple):
+    digest: bytes
+    data: bytes
+    room: MemoryLease
 
 
 class ChunkFanOut(Poll[_Piece, None]):
@@ -66,7 +85,10 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._behind = Counter[str]()
         """The number of open questions to each target."""
         self._sent = 0
-        self._under_way: dict[int, tuple[tuple[bytes, ...], MemoryLease | None]] = {}
+        self._group: list[_Chunk] = []
+        """The chunks that wait for further ones."""
+        self._gathering: IDelayedCall | None = None
+        self._under_way: dict[int, tuple[tuple[bytes, ...], Sequence[MemoryLease]]] = {}
         """The chunks of each number that some target has not answered, and their memory."""
         self._unwanted: tuple[bytes, ...] = ()
         self._record_s: float | None = None
@@ -75,11 +97,12 @@ class ChunkFanOut(Poll[_Piece, None]):
 
     def send(self, digest: bytes, data: bytes, room: MemoryLease) -> None:
         """Send a verified chunk to all targets that keep up. Free its memory after the answers."""
-        for name in [name for name in self._keeping_up if self._behind[name] >= LAG_MAX]:
-            self._drop(name, "too slow")
-        self._send_to_all(
-            (digest,), room, lambda to: to.write_chunk(digest, data, self.upload, is_verified=True)
-        )
+        self._group.append(_Chunk(digest, data, room))
+        is_fast = self._sent >= SINGLE_CHUNKS and self._within(1) == self._keeping_up.keys()
+        if len(self._group) == GROUP_CHUNKS or room.is_wanted or not is_fast:
+            self._send_group()
+        elif self._gathering is None:
+            self._gathering = self.clock.callLater(GATHER_S, self._send_group)
         self._require_enough()
 
     async def wait_for_room(self, timeout: float, *, is_busy: bool) -> None:
@@ -109,7 +132,7 @@ class ChunkFanOut(Poll[_Piece, None]):
                 await send_missing_chunks(replica, digests[at : at + ASK_MAX], fetch, self.upload)
                 progress += 1
 
-        self._send_to_all(tuple(digests), None, lambda to: Deferred.fromCoroutine(send(to)))
+        self._send_to_all(tuple(digests), (), lambda to: Deferred.fromCoroutine(send(to)))
         while True:
             before = progress
             try:
@@ -120,6 +143,7 @@ class ChunkFanOut(Poll[_Piece, None]):
 
     async def complete(self, timeout: float) -> None:
         """Wait until enough targets have all chunks, and a moment longer for the others."""
+        self._send_group()
         await self._catch_up(0, timeout)
         await self.wait(min(timeout, STRAGGLE_S), lambda: self._within(0) == {*self._keeping_up})
         self._record_s = timeout
@@ -128,6 +152,8 @@ class ChunkFanOut(Poll[_Piece, None]):
     def discard(self, digests: Sequence[bytes]) -> None:
         """Delete the chunks of a failed upload on each target, once no more are on their way."""
         self._unwanted = tuple(digests)
+        for chunk in self._end_group():
+            chunk.room.free()
         self._end_renewals()
         for name, replica in self._replicas.items():
             if not self._behind[name]:
@@ -157,14 +183,34 @@ class ChunkFanOut(Poll[_Piece, None]):
         if self._renewal.active():
             self._renewal.cancel()
 
+    def _end_group(self) -> list[_Chunk]:
+        """Return the chunks that wait, and begin a new group."""
+        if self._gathering is not None and self._gathering.active():
+            self._gathering.cancel()
+        group, self._group, self._gathering = self._group, [], None
+        return group
+
+    def _send_group(self) -> None:
+        if not (group := self._end_group()):
+            return
+        for name in [name for name in self._keeping_up if self._behind[name] >= LAG_MAX]:
+            self._drop(name, "too slow")
+
+        def write(to: Replica) -> Deferred[Any]:
+            writes = [to.write_chunk(*chunk[:2], self.upload, is_verified=True) for chunk in group]
+            return writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
+
+        digests, _, rooms = zip(*group, strict=True)
+        self._send_to_all(digests, rooms, write)
+
     def _send_to_all(
         self,
         digests: tuple[bytes, ...],
-        room: MemoryLease | None,
+        rooms: Sequence[MemoryLease],
         send: Callable[[Replica], Deferred[None]],
     ) -> None:
         self._sent += 1
-        self._under_way[self._sent] = (digests, room)
+        self._under_way[self._sent] = (digests, rooms)
         pieces = [_Piece(name, self._sent) for name in self._keeping_up]
         # An early answer must not free the memory while others are still to be asked.
         self.open.update(pieces)
@@ -180,14 +226,14 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._release(piece.number)
 
     def _release(self, number: int) -> None:
-        """Free the memory of a chunk if all targets have answered."""
+        """Free the memory of a group if all targets have answered."""
         if not any(piece.number == number for piece in self.open):
-            _, room = self._under_way.pop(number, ((), None))
-            if room is not None:
+            _, rooms = self._under_way.pop(number, ((), ()))
+            for room in rooms:
                 room.free()
 
     async def _catch_up(self, behind: int, timeout: float) -> None:
-        """Wait until enough targets are at most so many chunks `behind`."""
+        """Wait until enough targets are at most so many groups `behind`."""
         is_met = self._needed.is_met
         await self.wait(
             timeout, lambda: is_met(self._within(behind)) or not is_met(self._keeping_up.keys())
@@ -198,7 +244,7 @@ class ChunkFanOut(Poll[_Piece, None]):
             raise QuorumNotMet("write", *answered, "the chunks were not stored in time")
 
     def _within(self, behind: int) -> set[str]:
-        """Return the targets that keep up, and that are at most so many chunks `behind`."""
+        """Return the targets that keep up, and that are at most so many groups `behind`."""
         return {name for name in self._keeping_up if self._behind[name] <= behind}
 
     def _drop(self, name: str, why: str) -> None:
