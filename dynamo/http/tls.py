@@ -40,6 +40,10 @@ SEND_BYTES = 256 * 1024
 _OUTPUT_BYTES = STEP_BYTES + 4096
 """Room for one encrypted step, with the heads and tags of its records."""
 
+_DATA_HEAD = b"\x17\x03\x03"
+_HEAD_BYTES = 5
+"""A record of application data begins with these bytes, and two for its length (RFC 8446 §5.1)."""
+
 _PARTIAL_WRITES = 1
 """OpenSSL's `SSL_MODE_ENABLE_PARTIAL_WRITE`, for which pyOpenSSL has no name."""
 
@@ -102,9 +106,11 @@ class TlsTransport(Protocol):
     def _receive(self, data: bytes) -> None:
         """Hand the content of all complete records to the protocol. Then act on the others."""
         records: list[bytes] = []
-        is_over = False
+        is_over = is_done = False
         try:
-            if len(data) <= STEP_BYTES:
+            if self._is_established and _is_one_record(data):
+                is_done = self._decrypt_one(data, records)
+            elif len(data) <= STEP_BYTES:
                 self._decrypt(data, records)
             else:
                 view = memoryview(data)
@@ -121,11 +127,25 @@ class TlsTransport(Protocol):
         if self._error is not None:
             self._close()
             return
-        self._send(self._take_output())
+        if not is_done:
+            self._send(self._take_output())
         if is_over:
             self.loseConnection()
         elif self._unsent:
             self._flush()
+
+    def _decrypt_one(self, data: bytes, records: list[bytes]) -> bool:
+        """Add the content of one record. Return False if the record was a message of TLS itself.
+
+        A small request is one record. `_decrypt` would ask for a second one, and `_take_output` for
+        an answer of TLS. Each refusal is an exception, which costs more than the record.
+        """
+        self._tls.bio_write(data)
+        try:
+            records.append(self._tls.recv(RECORD_BYTES))
+        except SSL.WantReadError:
+            return False
+        return True
 
     def _decrypt(self, data: bytes | memoryview, records: list[bytes]) -> None:
         """Go on with the handshake, and add the content of the complete records to `records`."""
@@ -278,6 +298,12 @@ class TlsTransport(Protocol):
     def getHost(self) -> IAddress:
         address: IAddress = self.transport.getHost()
         return address
+
+
+def _is_one_record(data: bytes) -> bool:
+    """Return True if `data` is exactly one record of application data."""
+    size = len(data) - _HEAD_BYTES
+    return 0 < size < 1 << 16 and data.startswith(_DATA_HEAD + size.to_bytes(2))
 
 
 def tcp_below(transport: Any) -> Any:

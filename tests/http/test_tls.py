@@ -6,6 +6,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -19,7 +20,7 @@ from twisted.python.failure import Failure
 
 from dynamo.config.client_certificates import issue
 from dynamo.http.certificates import IssuedCertificate
-from dynamo.http.tls import SEND_BYTES, TlsTransport
+from dynamo.http.tls import RECORD_BYTES, SEND_BYTES, TlsTransport
 
 MIB = 1 << 20
 CERTIFICATE = IssuedCertificate(lambda: issue("secret", "demo", ["localhost"], 1e9), lambda: 0)
@@ -145,6 +146,30 @@ def test_all_records_of_one_read_reach_the_protocol_in_one_call(pair: Pair) -> N
     data = Random(1).randbytes(150_000)
     pair.send(data)
     assert pair.inside.got == [data]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_each_record_arrives_as_soon_as_it_is_complete(pair: Pair, seed: int) -> None:
+    """A read may bring one whole record, a part of one, or the ends of several."""
+    rng, sent, wire = Random(seed), b"", b""
+    ends = {0: 0}
+    for _ in range(30):
+        content = rng.randbytes(rng.choice([1, 300, RECORD_BYTES]))
+        pair.client.write(content)
+        sent, wire = sent + content, wire + pair.outgoing.read()
+        ends[len(wire)] = len(sent)
+    cuts = {end + rng.choice([0, 0, 0, -1, 3, 5]) for end in rng.sample(sorted(ends)[1:-1], 22)}
+    for start, stop in pairwise([0, *sorted(cuts), len(wire)]):
+        pair.server.dataReceived(wire[start:stop])
+        assert b"".join(pair.inside.got) == sent[: ends[max(e for e in ends if e <= stop)]]
+
+
+def test_a_changed_record_ends_the_connection(pair: Pair) -> None:
+    pair.client.write(b"request")
+    record = pair.outgoing.read()
+    pair.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
+    pair.turn()
+    assert (pair.inside.got, pair.inside.reason) == ([], SSL.Error)
 
 
 def test_bytes_that_are_written_before_the_handshake_follow_it(new: Pair) -> None:
