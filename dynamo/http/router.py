@@ -18,7 +18,7 @@ from werkzeug.routing import Map, MapAdapter
 
 from dynamo.errors import ClientLeft, Overloaded
 from dynamo.http import error_handlers
-from dynamo.http.description import description_of
+from dynamo.http.description import RouteDescription, description_of
 from dynamo.http.gate import Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
@@ -41,6 +41,9 @@ need them to see how the node is."""
 Handlers = Iterator[Callable[[Request, Failure], Any]]
 """The error handlers that have not seen an error yet."""
 
+Match = tuple[ApiRoutes, str, Mapping[str, Any], str, RouteDescription]
+"""The app, the endpoint, the variables, the rule and the description of a route."""
+
 
 class Router:
     """The way from a request to its handler in one of several Klein apps.
@@ -54,6 +57,8 @@ class Router:
         self._gate = gate
         self._apps = apps
         self._routes = _join_routes(tuple([app.url_map for app in apps]))
+        self._fixed: dict[tuple[bytes, bytes], Match] = {}
+        """What Werkzeug has found for each method and path, if the route has no variables."""
 
     def serve(self, request: Request) -> None:
         """Check a request, run its handler, and have the request send the result.
@@ -73,7 +78,8 @@ class Router:
         outer = timeline.current.set(request.timeline)
         try:
             site.guard(request.head)
-            app, endpoint, arguments = self._match(request)
+            found = self._fixed.get((request.method, request.path)) or self._match(request)
+            app, endpoint, arguments, request.route, request.description = found
             checked = self._admit(request, arguments)
             execute: Callable[..., Any] = app.execute_endpoint
             if checked is None:
@@ -86,11 +92,8 @@ class Router:
         timeline.current.reset(outer)
         _answer(result, request, _handlers_of(app))
 
-    def _match(self, request: Request) -> tuple[ApiRoutes, str, Mapping[str, Any]]:
-        """Return the app, the endpoint and the variables of a request's route, and note the route.
-
-        Raise Werkzeug's `NotFound` or `MethodNotAllowed` if there is none.
-        """
+    def _match(self, request: Request) -> Match:
+        """Return the route of a request. Raise Werkzeug's `NotFound` or `MethodNotAllowed`."""
         # `request_head` has escaped all bytes that are not ASCII.
         method, path = request.method.decode("ascii"), request.path.decode("ascii")
         if path.startswith("//"):
@@ -99,8 +102,10 @@ class Router:
         rule, arguments = self._routes.match(path, method, return_rule=True)
         index, endpoint = rule.endpoint
         app = self._apps[index]
-        request.route, request.description = rule.rule, description_of(app.endpoints[endpoint])
-        return app, endpoint, arguments
+        found = app, endpoint, arguments, rule.rule, description_of(app.endpoints[endpoint])
+        if not arguments and rule.rule == path and rule.methods is not None:
+            self._fixed[request.method, request.path] = found
+        return found
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
         """Raise an error if the request must not be served. The result is that of `Gate.check`."""

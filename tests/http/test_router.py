@@ -42,6 +42,14 @@ class Plans:
     def plan(self, request, key):
         return json_answer(["the plan", key])
 
+    @app.route("/plans", methods=["GET"])
+    def plans(self, request):
+        return json_answer("listed")
+
+    @app.route("/plans", methods=["POST"])
+    def add_plan(self, request):
+        return json_answer("added")
+
     @app.route("/own")
     def fail(self, request):
         raise KeyError("k")
@@ -79,6 +87,13 @@ def test_no_error_handler_of_an_app_sees_a_path_without_a_route(client: Client, 
 def test_a_wrong_method_is_told_the_right_ones(client: Client) -> None:
     response = client.ask("DELETE", "/file/b/k")
     assert (response.status, response.headers["allow"]) == (405, "GET, HEAD")
+
+
+def test_a_path_that_was_seen_before_still_has_a_route_for_each_method(client: Client) -> None:
+    for _ in range(2):
+        assert client.ask("GET", "/plans").json() == "listed"
+        assert client.ask("POST", "/plans").json() == "added"
+        assert client.ask("DELETE", "/plans").status == 405
 
 
 def test_an_error_goes_to_the_handlers_of_its_own_app_first(client: Client) -> None:
