@@ -86,6 +86,9 @@ class IndexRetention(Task):
     _due: int = 0
     """The number of pages that have to be touched by now."""
 
+    _ends: int = 0
+    """The number of tables whose end was reached since pages last became due."""
+
     async def step(self) -> bool:
         preloader = self.records.preloader
         if not preloader.is_disk_read:
@@ -99,13 +102,15 @@ class IndexRetention(Task):
         if self._due <= 0:
             before, self._counted = self._counted, self.moved()
             self._due += TOUCHES * (self._counted - before)
+            self._ends = 0
         if self._due > 0:
             # On a slow disk, clients would wait behind the pages that turn out to be missing.
             most = LOADED_AT_ONCE if preloader.is_needed else TOUCHED_AT_ONCE
             found = self._touch(min(self._due, most))
             self._due -= found.pages + TOUCHES * MISSING_COST * found.missing
-            if not found.pages:
-                self._due = 0  # The table is empty.
+            self._ends += not found.stop
+            if self._ends > len(self._tables):
+                self._due = min(self._due, 0)  # Each page has had its turn.
         return self._due > 0
 
     def _touch(self, count: int) -> TouchedPages:

@@ -99,7 +99,7 @@ def test_while_everything_is_in_memory_nothing_is_touched() -> None:
     assert machine.touch() == []
 
 
-@pytest.mark.parametrize("moved", [1, 100, 300, 5000])
+@pytest.mark.parametrize("moved", [1, 100, 300, 700])
 def test_the_more_pages_the_node_moves_the_more_of_the_index_is_touched(moved: int) -> None:
     """The task goes on where it stopped, so all pages have their turn."""
     machine = Machine()
@@ -108,6 +108,15 @@ def test_the_more_pages_the_node_moves_the_more_of_the_index_is_touched(moved: i
     touched = machine.touch()
     assert TOUCHES * moved <= len(touched) < TOUCHES * moved + TOUCHED_AT_ONCE
     assert touched == (machine.all * 10)[: len(touched)]
+
+
+def test_a_small_index_is_not_touched_again_and_again() -> None:
+    machine = Machine(records=2, bodies=1)
+    machine.load_all()
+    machine.moved += 5000
+    touched = machine.touch()
+    assert set(touched) == set(machine.all)
+    assert len(touched) < 2 * len(machine.all)
 
 
 def test_what_was_moved_during_the_load_does_not_count_later() -> None:
