@@ -83,9 +83,13 @@ def collect_rarely() -> None:
 
 
 def freeze_objects() -> None:
-    """Hide the present objects from the garbage collector. They live as long as the process."""
+    """Hide the present objects from the garbage collector, and put them into huge pages. They live
+    as long as the process."""
+    from dynamo.runtime.process_limits import use_huge_pages
+
     gc.collect()
     gc.freeze()
+    use_huge_pages()
     # Werkzeug leaves a cycle for each request. It is cheapest to collect while it is still in the
     # processor's cache. Objects that survive this are seldom looked at again.
     gc.set_threshold(2_000, 200, 50)

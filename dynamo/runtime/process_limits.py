@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import ctypes
+import re
 import resource
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from twisted.internet.selectreactor import SelectReactor
@@ -22,7 +25,15 @@ HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
 KEPT_BYTES = 16 * 1024 * 1024
 """Free bytes that may stay at the end of a heap."""
 
+HUGE_PAGE_BYTES = 2 * 1024 * 1024
+
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_MADV_COLLAPSE = 25
+_HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+_ANONYMOUS = re.compile(
+    r"^(\w+)-(\w+) rw-p 0+ 00:00 0 +(?:\[heap\])?\n(?:.*\n)*?Rss: +(\d+) kB", re.MULTILINE
+)
+"""Matches a mapping without a file in `/proc/self/smaps`: start, end, and the KiB in use."""
 
 log = make_logger()
 
@@ -66,6 +77,29 @@ def reuse_free_memory() -> None:
     if tune is not None:
         tune(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
         tune(_M_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def use_huge_pages() -> None:
+    """Move the memory that this process uses now into huge pages, if Linux 6.1 or later has them.
+
+    A request touches code and objects on hundreds of small pages. After each wait the processor
+    has to look them all up again, which is slow in a virtual machine.
+    """
+    with suppress(OSError):
+        if "[never]" not in _HUGE_PAGES.read_text():
+            advise = ctypes.CDLL(None).madvise
+            for start in dense_pages(Path("/proc/self/smaps").read_text(errors="replace")):
+                advise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
+
+
+def dense_pages(smaps: str) -> list[int]:
+    """Return the addresses of the huge pages that fit into mappings which are mostly in use."""
+    pages: list[int] = []
+    for first, last, used_kib in _ANONYMOUS.findall(smaps):
+        start, end, size = int(first, 16), int(last, 16), HUGE_PAGE_BYTES
+        if 2 * 1024 * int(used_kib) >= end - start:
+            pages += range(start + -start % size, end - size + 1, size)
+    return pages
 
 
 def return_free_memory() -> None:
