@@ -69,7 +69,7 @@ async def collect_page(records: RecordScan, query: PageQuery) -> Page:
         live = record.siblings()
         if not live:
             continue
-        group = group_of(key, prefix, delimiter)
+        group = delimiter and group_of(key, prefix, delimiter)
         if len(objects) + len(prefixes) >= limit:
             return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last)
         if group:

@@ -103,7 +103,7 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     """Id of the version that was read in a bucket that keeps all versions, "" elsewhere."""
 
 
-class ListEntry(msgspec.Struct, frozen=True, kw_only=True):
+class ListEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A file in a listing."""
 
     key: str

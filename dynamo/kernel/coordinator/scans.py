@@ -294,7 +294,7 @@ class NodeScan:
         while True:
             while self.entries and self.entries[0][0].startswith(group):
                 self.entries.popleft()
-            if not self.needs_fetch:
+            if self.entries or not self._unfetched:
                 return
             op, behind = self._unfetched.popleft()
             if not op.prefix.startswith(group):
@@ -334,11 +334,11 @@ class MergedScan:
         if self._merged > MERGED_AT_ONCE:
             self._merged = 0
             await deferLater(self.clock, 0)  # type: ignore[arg-type]
-        while True:
-            heads = [s.entries[0][0] for s in self.scans if s.entries]
-            if len(heads) == len(self.scans) or not any(s.needs_fetch for s in self.scans):
-                break
-            await _fetch_all([scan for scan in self.scans if scan.needs_fetch])
+        if (agreed := self._take_agreed()) is not None:
+            return agreed
+        while unknown := [scan for scan in self.scans if scan.needs_fetch]:
+            await _fetch_all(unknown)
+        heads = [scan.entries[0][0] for scan in self.scans if scan.entries]
         if not heads:
             return None
         key = min(heads)
@@ -350,8 +350,7 @@ class MergedScan:
                 _, known = scan.entries.popleft()
                 if record is EMPTY:
                     record = known
-                # `merge` also looks for contents, and to compare whole records is quickest.
-                elif record != known and not record.has_same_versions(known):
+                elif not record.has_same_versions(known):
                     record = record.merge(known, latest=self.latest)
                 is_corrupt = is_corrupt or key in scan.corrupt
         if is_corrupt:
@@ -361,6 +360,22 @@ class MergedScan:
         if self.copies is not None and record is not UNREADABLE:
             self.copies.append((key, record, held))
         return key, record
+
+    def _take_agreed(self) -> tuple[bytes, Record] | None:
+        """Return the next entry if all nodes have sent the same, and there is nothing to merge.
+
+        This is the usual case, and a listing has thousands of keys.
+        """
+        entries = self.scans[0].entries
+        if not entries or self.copies is not None or len(entries[0][1].versions) != 1:
+            return None
+        entry = entries[0]
+        for scan in self.scans:
+            if not scan.entries or scan.entries[0] != entry:
+                return None
+        for scan in self.scans:
+            scan.entries.popleft()
+        return entry
 
     async def _read_corrupt(self, key: bytes) -> Record:
         """Return the record of a key that is corrupt on one of the nodes."""

@@ -98,7 +98,7 @@ _NEVER = (-1, "")
 """Stands for the state of a lock that a version never had."""
 
 
-class Version(msgspec.Struct, frozen=True, array_like=True):
+class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A write of a key, named by its dot `actor` and `counter`.
 
     Until it has a dot, it is a *draft*. Its content is either in `body`, or in chunks that are
@@ -250,7 +250,7 @@ def make_draft(*, write: bytes, size: int, etag: str, stamp: int = 0, **fields: 
     return Version("", 0, stamp, write, size, etag, **fields)
 
 
-class Record(msgspec.Struct, frozen=True, array_like=True):
+class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """All that is known about one key.
 
     The fields are sorted, so that equal records are equal bytes.
@@ -359,6 +359,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     def strip(self) -> Record:
         """Return the record without the content of its versions."""
+        if len(self.versions) == 1:  # This is the usual case, and so it has to be quick.
+            return Record(self.context, (self.versions[0].strip(),), self.replaced)
         return Record(self.context, tuple([v.strip() for v in self.versions]), self.replaced)
 
     def has_same_versions(self, other: Record) -> bool:

@@ -207,7 +207,7 @@ class RecordCodec(RowCodec[Record]):
         return row_outlines.find_outline(row, memoryview(data)[SEAL_BYTES:])
 
     def decode(self, row: bytes, data: bytes) -> Record:
-        record = super().decode(row, data)
+        record = RowCodec.decode(self, row, data)  # `super` would add a tenth to the time.
         if data[:1] == PACKED_FORMAT:
             try:
                 for version in record.versions:

@@ -102,11 +102,15 @@ class InPlaceView(LmdbView):
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        for place, value in super().scan(table, start):
-            key = bytes(place)
-            if stop is not None and key >= stop:
-                return
-            yield key, value if len(value) > COPIED_BYTES_MAX else bytes(value)
+        try:
+            cursor = self._txn.cursor(self._dbs[table])
+            for place, value in cursor.iternext() if cursor.set_range(start) else ():
+                key = place.tobytes()
+                if stop is not None and key >= stop:
+                    return
+                yield key, value if len(value) > COPIED_BYTES_MAX else value.tobytes()
+        except lmdb.Error as error:
+            raise self._fault(error) from error
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         return map(bytes, super().keys(table, start))

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -39,6 +39,8 @@ CORRUPT_ROW = b"\x00"
 """Sent in place of a record whose body is corrupt. No row has this format."""
 
 T = TypeVar("T")
+
+_decode_owned = RECORD_ROWS[RECORDS].decode_brief
 
 
 @attrs.define(eq=False)
@@ -309,15 +311,19 @@ class RecordReader:
         """
         view = view or self.engine.view_in_place()
         start = max(after + b"\x00" if after else b"", prefix)
-        walks = [row_keys.walk(view, table, bucket_id, start) for table in self._tables()]
-        for key, found in row_keys.in_step(walks):
+        rows: Iterator[tuple[bytes, Any]]
+        decode: Callable[[bytes, Any], Record]
+        if self.hints.has_any():
+            rows = row_keys.in_step([row_keys.walk(view, t, bucket_id, start) for t in TABLES])
+            decode = partial(self._join_rows, bucket_id)
+        else:  # This is the usual case, and listings go through many keys.
+            rows, decode = row_keys.walk(view, RECORDS, bucket_id, start), _decode_owned
+        found: Any
+        for key, found in rows:
             if not key.startswith(prefix):
                 return
-            record, row = EMPTY, row_keys.row(bucket_id, key)
             try:
-                for i, data in found:
-                    known = RECORD_ROWS[TABLES[i]].decode_brief(row, data)
-                    record = known if record is EMPTY else self._join(bucket_id, record, known)
+                record = decode(row_keys.row(bucket_id, key), found)
             except Corrupt:
                 if corrupt is None:
                     self.request_repair(bucket_id, key)
@@ -325,6 +331,11 @@ class RecordReader:
                 corrupt.add(key)
                 record = EMPTY
             yield key, record
+
+    def _join_rows(self, bucket_id: bytes, row: bytes, found: list[tuple[int, bytes]]) -> Record:
+        """Return the brief record in the rows of a key. Each comes with the number of its table."""
+        records = [RECORD_ROWS[TABLES[number]].decode_brief(row, data) for number, data in found]
+        return self._join(bucket_id, *records) if len(records) > 1 else records[0]
 
     def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:
         """Return the rows of owned records with all their bodies, as `Pull` sends them.

@@ -93,10 +93,6 @@ def in_step(
     walks: list[Iterator[tuple[bytes, bytes]]],
 ) -> Iterator[tuple[bytes, list[tuple[int, bytes]]]]:
     """Merge several walks. Yield each key once, with index and value of each walk that has it."""
-    if len(walks) == 1:  # This is the usual case, and listings go through many keys.
-        for key, value in walks[0]:
-            yield key, [(0, value)]
-        return
     heads = [next(walk, None) for walk in walks]
     while any(head is not None for head in heads):
         key = min(head[0] for head in heads if head is not None)
