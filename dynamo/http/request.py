@@ -242,13 +242,17 @@ class Request(WebRequest):
         self.channel.send(piece)
         return True
 
-    async def send(self, piece: bytes) -> None:
-        """Send a piece of the body, and wait until the client has room for more."""
-        for at in range(0, len(piece), SEND_BYTES):
+    async def send(self, piece: bytes, head: bytes = b"") -> None:
+        """Send a piece of the body, and wait until the client has room for more.
+
+        `head` is the result of `make_head`, which shares a write with the first piece.
+        """
+        for at in range(0, len(piece) or bool(head), SEND_BYTES):
             if self.is_disconnected:
                 return
             channel = self.channel
-            channel.send(piece[at : at + SEND_BYTES] if len(piece) > SEND_BYTES else piece)
+            channel.send(head + piece[at : at + SEND_BYTES])  # Without a change, this is no copy.
+            head = b""
             if channel.blocked:
                 await waiting_for(CLIENT, channel.when_writable())
 

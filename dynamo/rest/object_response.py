@@ -18,7 +18,7 @@ import msgspec
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
 from dynamo.http.description import Named, Returned, about
 from dynamo.http.errors import Answer
-from dynamo.http.request import SEND_BYTES, Request
+from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
@@ -194,11 +194,7 @@ async def _stream(
             is_first, left = left == size, left - len(piece)
             if left < 0:
                 break
-            if is_first and len(piece) < SEND_BYTES:
-                piece = request.make_head(status, headers) + piece
-            elif is_first:
-                request.begin(status, headers)
-            await request.send(piece)
+            await request.send(piece, request.make_head(status, headers) if is_first else b"")
     except MissingChunks as error:
         if left == size:
             raise ObjectReplaced(error.digests) from error

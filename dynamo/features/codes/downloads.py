@@ -128,7 +128,7 @@ class _Fragments(_Copies):
 
     async def _ask_holder(self, span: ChunkSpan) -> bytes | None:
         shared, name = self.reader.shared, self.holders[span.number % len(self.holders)]
-        view, stop = shared.plans.view, None if span.stop - span.start == span.size else span.stop
+        view, stop = shared.plans.view, span.stop
         if not view.is_healthy(name):
             return None
         read = view.replica(name).read_chunk

@@ -6,12 +6,16 @@ import random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from dynamo.errors import MissingChunks, PeerRefused
+from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
+from dynamo.kernel.coordinator.bodies.chunk_lists import NAMES_MAX, ChunkLists
 from dynamo.kernel.coordinator.bodies.parts_cache import PARTS_MAX, PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.formats.parts import Part
+from dynamo.kernel.model.record import make_draft
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
@@ -63,6 +67,36 @@ def test_ranges_are_read_without_the_whole_list_at_owners_and_others() -> None:
         assert len(cluster.run(contents.chunk_list(found, version, 5, 9)).digests) == PAGE_CHUNKS
         for start, stop in [(0, 1), (edge - 1, edge + 1), (edge, edge + 250), (0, len(BODY))]:
             assert read(cluster, at, found, start, stop) == BODY[start:stop]
+
+
+def test_further_ranges_need_no_names_from_other_nodes_until_the_file_is_replaced() -> None:
+    cluster = cluster_with_a_long_list()
+    at = cluster.ranking("k")[4]
+    found = look(cluster, at)
+    assert read(cluster, at, found, 20_000, 20_010) == BODY[20_000:20_010]
+    for node in cluster.nodes.values():
+        del node.local.handlers[ChunkListRead]
+    assert read(cluster, at, look(cluster, at), 13_000, 14_000) == BODY[13_000:14_000]
+    newer = replace(found.record.versions[0], counter=99)
+    with pytest.raises(QuorumNotMet):
+        cluster.run(cluster.nodes[at].coordinator.contents.chunk_list(found, newer, 13_000, 14_000))
+
+
+@pytest.mark.parametrize("sizes", [(), (5,) * PAGE_CHUNKS], ids=["equal", "sized"])
+def test_remembered_names_end_at_their_edges_and_take_limited_memory(sizes: Any) -> None:
+    lists, key, length = ChunkLists(), (b"b", b"k"), sum(sizes) or 10 * PAGE_CHUNKS
+    version = make_draft(write=b"w", size=10**9, etag="e", chunk_size=10)
+    pages = [ChunkList((b"d",) * PAGE_CHUNKS, sizes, 0, n * length) for n in range(4)]
+    for number in (3, 1, 1):
+        lists.add(key, version, pages[number])
+    assert lists.get(key, version, length, 2 * length) is pages[1]
+    assert lists.get(key, version, 3 * length, 3 * length + 1) is pages[3]
+    for start in (0, length - 1, 2 * length - 1, 2 * length, 4 * length):
+        assert lists.get(key, version, start, start + 2) is None
+    for number in range(NAMES_MAX // PAGE_CHUNKS - 1):
+        lists.add((b"b", b"%d" % number), version, pages[0])
+    assert lists.get(key, version, length, 2 * length) is None
+    assert lists.get((b"b", b"0"), version, 0, 1) is pages[0]
 
 
 def test_a_version_that_is_replaced_after_the_read_gives_no_bytes_of_the_new_one() -> None:

@@ -76,6 +76,22 @@ def test_a_range_reads_only_its_blocks_and_finds_damage_there(tmp_path: Path, da
     assert shelf.chunks.bytes_used() == 0
 
 
+@pytest.mark.usefixtures("has_attributes")
+@pytest.mark.parametrize("damage", ["flip", "swap", "cut"])
+def test_all_blocks_are_verified_in_one_step(tmp_path: Path, damage: str) -> None:
+    shelf, block = Shelf(tmp_path, NOISE), BLOCK_BYTES
+    with shelf.file.open("r+b", buffering=0) as file:
+        assert chunk_files.read_range(file.fileno(), shelf.digest, 0, SIZE) == NOISE
+        if damage == "flip":
+            shelf.flip(SIZE - 1)
+        elif damage == "swap":
+            file.write(NOISE[block : 2 * block] + NOISE[:block])
+        else:
+            file.truncate(5 * block)
+    with pytest.raises(Corrupt):
+        shelf.read(0, SIZE)
+
+
 @both_forms
 def test_no_damage_gives_wrong_bytes(tmp_path: Path, data: bytes) -> None:
     """Each byte of a compressed file's table is hit, and some of the rest."""

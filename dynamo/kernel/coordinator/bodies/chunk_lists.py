@@ -1,12 +1,15 @@
 """The names of the chunks that a download needs, if its read has left out the list of all.
 
 A read for a download is *brief*: replicas leave out long lists of chunks
-(`dynamo.kernel.storage.row_outlines`). So it costs the same for a file of any size.
+(`dynamo.kernel.storage.row_outlines`). So it costs the same for a file of any size. A client
+that reads a file in small ranges needs the same names many times, so `ChunkLists` remembers them.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
+from operator import itemgetter
 
 from twisted.internet.defer import Deferred
 
@@ -14,8 +17,50 @@ from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
+from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, ChunkListReply, Read, ReadReply
+
+NAMES_MAX = 64 * 1024
+"""Names of chunks that are remembered. They take about 8 MB."""
+
+
+class ChunkLists:
+    """The pages of lists of chunks that were fetched lately. Those of a version never change.
+
+    The version that was not read for the longest time is forgotten first.
+    """
+
+    def __init__(self) -> None:
+        self._pages: dict[tuple[RecordId, str, bytes], list[tuple[int, int, ChunkList]]] = {}
+        """The pages of each version in order, each with its first byte and the one behind it."""
+        self._count = 0
+
+    def get(self, record_id: RecordId, version: Version, start: int, stop: int) -> ChunkList | None:
+        """Return a page that has the bytes from `start` up to `stop`, if one is known."""
+        name = record_id, version.id, version.write
+        pages = self._pages.pop(name, None)
+        if pages is None:
+            return None
+        self._pages[name] = pages
+        first, behind, page = pages[bisect_right(pages, start, key=itemgetter(0)) - 1]
+        return page if first <= start and min(stop, version.size) <= behind else None
+
+    def add(self, record_id: RecordId, version: Version, page: ChunkList) -> None:
+        """Remember some chunks of a version, unless they are more than a page."""
+        count = len(page.digests)
+        if count > PAGE_CHUNKS:
+            return
+        pages = self._pages.setdefault((record_id, version.id, version.write), [])
+        at = bisect_right(pages, page.offset, key=itemgetter(0))
+        if at and pages[at - 1][0] == page.offset:
+            return
+        behind = page.offset + (sum(page.sizes) or count * version.chunk_size)
+        pages.insert(at, (page.offset, behind, page))
+        self._count += PAGE_CHUNKS
+        while self._count > NAMES_MAX:
+            self._count -= PAGE_CHUNKS * len(self._pages.pop(next(iter(self._pages))))
 
 
 async def fetch_chunk_list(

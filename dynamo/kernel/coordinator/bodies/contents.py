@@ -13,8 +13,14 @@ from functools import partial
 import attrs
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator.bodies.chunk_lists import fetch_chunk_list
-from dynamo.kernel.coordinator.bodies.downloads import ChunkLease, ChunkOrigin, send_spans
+from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkLists, fetch_chunk_list
+from dynamo.kernel.coordinator.bodies.downloads import (
+    PIECE_BYTES,
+    ChunkLease,
+    ChunkOrigin,
+    read_piece,
+    send_spans,
+)
 from dynamo.kernel.coordinator.bodies.parts_cache import PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import (
     BodyTransfer,
@@ -49,6 +55,7 @@ class FileContents:
     cipher: Cipher | None
     coded: CodedFiles | None
     _known_parts: PartsCache = attrs.field(factory=PartsCache)
+    _known_lists: ChunkLists = attrs.field(factory=ChunkLists)
 
     async def receive(
         self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write: bytes
@@ -106,22 +113,25 @@ class FileContents:
             return await self.bodies.send_staged(draft, targets(), write)
         view = self.replicas.view
         here = [view.replica(view.name)]
-        listed = ChunkList(draft.chunks, draft.sizes)
-        pieces = self._send(draft, listed, 0, draft.size, self.bodies.source(here), here)
+        if draft.chunk_size:
+            spans = ChunkSpans(draft, ChunkList(draft.chunks, draft.sizes), 0, draft.size)
+            pieces = self._send(spans, self.bodies.source(here), here)
+        else:
+            pieces = _at_once(draft.body)
         again = replace(upload, body=StreamedBody(pieces, draft.size))
         again = await offered(self.cipher, "encryption").protect(again, bucket)
         return await self.bodies.receive(again, targets, write)
 
     def stored(self, found: ReadResult, version: Version) -> StoredBody:
         """Return the chunks of a version that is not stripped, as the body of another write."""
-        origin, keepers = self._origin(found, version)
+        origin, keeping = self._origin(found, version)
         return StoredBody(
             size=version.size,
             etag=version.etag,
             chunk_size=version.chunk_size,
             chunks=version.chunks,
             sizes=version.sizes,
-            holders=tuple([keeper.name for keeper in keepers]),
+            holders=tuple([keeper.name for keeper in self._keepers(found, keeping)]),
             origin=origin,
         )
 
@@ -191,11 +201,7 @@ class FileContents:
         self, found: ReadResult, version: Version, span: ChunkSpan
     ) -> list[Part]:
         origin, _ = self._origin(found, version)
-        room = await self.bodies.budget.take(span.size)
-        try:
-            return decode_parts(await origin.fetch(span))
-        finally:
-            room.free()
+        return decode_parts(await read_piece(span, origin, self.bodies.budget))
 
     async def chunk_list(
         self, found: ReadResult, version: Version, start: int, stop: int
@@ -206,58 +212,60 @@ class FileContents:
         """
         if not version.stripped:
             return ChunkList(version.chunks, version.sizes)
-        op = ChunkListRead(*_record_id(found), version.id, start, stop)
+        record_id = _record_id(found)
+        # The list of parts lies behind the content, in a page that no byte of the content finds.
+        may_be_known = start < version.size
+        if may_be_known and (listed := self._known_lists.get(record_id, version, start, stop)):
+            return listed
+        op = ChunkListRead(*record_id, version.id, start, stop)
         names = self._best_first(*found.replicas, *found.clocks, *self._owners(found))
-        return await fetch_chunk_list(self.replicas.replication, names, op, self.bodies.timeout)
+        listed = await fetch_chunk_list(self.replicas.replication, names, op, self.bodies.timeout)
+        self._known_lists.add(record_id, version, listed)
+        return listed
 
-    def _stored_bytes(
+    async def _stored_bytes(
         self, found: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
-        if version.stripped:
-            return self._send_stripped(found, version, start, stop)
-        listed = ChunkList(version.chunks, version.sizes)
-        return self._send(version, listed, start, stop, *self._origin(found, version))
-
-    async def _send_stripped(
-        self, found: ReadResult, version: Version, start: int, stop: int
-    ) -> AsyncGenerator[bytes, None]:
         listed = await self.chunk_list(found, version, start, stop)
-        pieces = self._send(version, listed, start, stop, *self._origin(found, version))
-        async with aclosing(pieces):
+        if not version.chunk_size:
+            yield version.body[start:stop]
+            return
+        spans = ChunkSpans(version, listed, start, stop)
+        origin, keeping = self._origin(found, version)
+        if len(spans) == 1 and stop - start <= PIECE_BYTES:
+            yield await read_piece(spans[0], origin, self.bodies.budget)
+            return
+        async with aclosing(self._send(spans, origin, self._keepers(found, keeping))) as pieces:
             async for piece in pieces:
                 yield piece
 
     def _send(
-        self,
-        version: Version,
-        listed: ChunkList,
-        start: int,
-        stop: int,
-        origin: ChunkOrigin,
-        keepers: Sequence[Replica],
+        self, spans: ChunkSpans, origin: ChunkOrigin, keepers: Sequence[Replica]
     ) -> AsyncGenerator[bytes, None]:
-        """Yield bytes of a version. The `keepers` keep its chunks until the download ends."""
-        if not version.chunk_size:
-            return _at_once(version.body[start:stop])
-        bodies, spans = self.bodies, ChunkSpans(version, listed, start, stop)
+        """Yield the bytes of spans. The `keepers` keep their chunks until the download ends."""
+        bodies = self.bodies
         reader = bodies.rng.randbytes(12).hex()
         lease = ChunkLease(reader, spans.digests, origin, keepers, bodies.clock)
         return send_spans(spans, origin, lease, bodies.budget)
 
-    def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, list[Replica]]:
-        """Return where the chunks of a version come from, and the nodes that have to keep them."""
+    def _origin(self, found: ReadResult, version: Version) -> tuple[ChunkOrigin, Sequence[str]]:
+        """Return where the chunks of a version come from, and the holders of its fragments."""
         view, ring = self.replicas.view, self.replicas.view.ring
         ranking = ring.ranking(ring.partition(found.bucket.bucket_id, found.key.encode()))
         # The replicas that answered the read most likely have the chunks. Any other node may have
         # them too, because it was a fallback or owned the key before the ring changed.
         holders = [view.replica(name) for name in self._best_first(*found.replicas, *ranking)]
-        origin: ChunkOrigin = self.bodies.source(holders)
-        keeping: Sequence[str] = ()
+        origin = self.bodies.source(holders)
         if self.coded is not None and version.chunk_size:
-            origin, keeping = self.coded.origin(_record_id(found), version, origin)
-        keeping = keeping or [*dict.fromkeys([*found.replicas, *self._owners(found)])]
-        return origin, [view.replica(name) for name in keeping if view.is_healthy(name)]
+            return self.coded.origin(_record_id(found), version, origin)
+        return origin, ()
+
+    def _keepers(self, found: ReadResult, holders: Sequence[str]) -> list[Replica]:
+        """Return the nodes that have to keep the chunks: the `holders` of fragments, if any."""
+        view = self.replicas.view
+        names = holders or dict.fromkeys([*found.replicas, *self._owners(found)])
+        return [view.replica(name) for name in names if view.is_healthy(name)]
 
     def _owners(self, found: ReadResult) -> Sequence[str]:
         copies = found.bucket.properties.n or self.replicas.buckets.defaults.n

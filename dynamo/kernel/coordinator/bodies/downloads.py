@@ -9,7 +9,8 @@ single chunk stays in this node's memory, and the owners hear of it only if othe
 asked as well.
 
 `send_spans` sends the chunks one after the other, and fetches the next while the client reads. Of
-the first and the last chunk of a range it fetches only the part that is needed.
+the first and the last chunk of a range it fetches only the part that is needed. A range of a single
+piece needs none of all this (`read_piece`).
 
 `ChunkSender` holds one chunk in memory and gives it to the client in pieces. While a slow client
 takes a piece, the chunk is *lent*. If other requests need the memory, the chunk is dropped, and
@@ -141,30 +142,28 @@ class ChunkSource:
         self._silence = silence
         self._timeout = timeout
 
-    async def fetch(self, span: ChunkSpan, first: str = "") -> bytes:
-        """Return a span from the first node that sends it intact. The node `first` is asked first.
+    async def fetch(self, span: ChunkSpan) -> bytes:
+        """Return a span from the first node that sends it intact.
 
         A node that was silent is asked last for later chunks. Raises `MissingChunks`.
         """
-        is_whole = span.stop - span.start == span.size
-        data = await self._ask(span.digest, span.start, None if is_whole else span.stop, first)
+        data = await self._ask(span.digest, span.start, span.stop)
         if len(data) != span.stop - span.start:
             raise MissingChunks((span.digest,))
         return data
 
     async def fetch_whole(self, digest: bytes) -> bytes:
-        """Return all bytes of a chunk, as `fetch` does."""
-        return await self._ask(digest, 0, None, "")
+        """Return all bytes of a chunk, as `fetch` does, but verified by its name."""
+        return await self._ask(digest, 0, None)
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         """Return nothing, because full copies are not cut."""
         return {}
 
-    async def _ask(self, digest: bytes, start: int, stop: int | None, first: str) -> bytes:
+    async def _ask(self, digest: bytes, start: int, stop: int | None) -> bytes:
         holders = self._holders
-        names = sorted(holders, key=first.__ne__) if first else list(holders)
         inquiry = Inquiry(
-            lambda name: holders[name].read_chunk(digest, start, stop), names, 1, self._silence
+            lambda name: holders[name].read_chunk(digest, start, stop), [*holders], 1, self._silence
         )
         await inquiry.start(self._timeout)
         for name in [name for name in holders if name in inquiry.open]:
@@ -284,6 +283,15 @@ class PauseWatch:
         else:
             self._patience_s *= 4
         return not kept
+
+
+async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
+    """Return a span that the caller uses at once. So nobody has to keep its chunk."""
+    room = await budget.take(span.stop - span.start)
+    try:
+        return await origin.fetch(span)
+    finally:
+        room.free()
 
 
 async def send_spans(

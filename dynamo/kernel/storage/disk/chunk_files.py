@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import accumulate, pairwise
 
-from awscrt.checksums import crc32c
+from awscrt.checksums import combine_crc32c, crc32c
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -79,14 +79,14 @@ def note_checksums(file: int | str, digest: bytes, data: bytes) -> None:
             os.setxattr(file, ATTRIBUTE, struct.pack(f"<{len(sums)}I", *sums))
 
 
-def lacks_checksums(handle: int) -> bool:
-    """Return True if a file has no checksums, although its file system could keep them."""
+def lacks_checksums(handle: int, *, are_doubted: bool) -> bool:
+    """Return True if a file's checksums are missing or doubted, and its file system keeps some."""
     try:
         if sys.platform == "linux":
             os.getxattr(handle, ATTRIBUTE)
     except OSError as error:
         return error.errno == errno.ENODATA
-    return False
+    return are_doubted
 
 
 def read_range(
@@ -94,7 +94,7 @@ def read_range(
     digest: bytes,
     start: int,
     stop: int,
-    pread: Callable[[int, int, int], bytes] = os.pread,
+    pread: Callable[[int, int, int], bytes | memoryview] = os.pread,
 ) -> bytes | None:
     """Return the verified bytes of a chunk from `start` up to `stop`, and read little else.
 
@@ -103,18 +103,19 @@ def read_range(
     first, behind = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
     bounds, sums = list[int](), _noted_checksums(handle)
     if not sums:
-        bounds, sums = _table(digest, pread(handle, _HEAD_BYTES_MAX, 0))
+        bounds, sums = _table(digest, bytes(pread(handle, _HEAD_BYTES_MAX, 0)))
     if not first < behind <= len(sums):
         return None
+    data: bytes | memoryview
     if bounds:
         at = bounds[first]
         frames = pread(handle, bounds[behind] - at, at)
         data = _unpack(frames, [bound - at for bound in bounds[first : behind + 1]])
     else:
         data = pread(handle, (behind - first) * BLOCK_BYTES, first * BLOCK_BYTES)
-    if _checksums(digest, data) != sums[first:behind]:
+    if not _is_intact(digest, data, sums[first:behind]):
         return None
-    return data[start - first * BLOCK_BYTES : stop - first * BLOCK_BYTES]
+    return bytes(data[start - first * BLOCK_BYTES : stop - first * BLOCK_BYTES])
 
 
 def _blocks(data: bytes) -> list[memoryview]:
@@ -126,6 +127,21 @@ def _checksums(digest: bytes, data: bytes) -> list[int]:
     # A file that has got the name of another chunk must not match its own checksums.
     begun = int.from_bytes(digest[:4])
     return [crc32c(block, begun) for block in _blocks(data)]
+
+
+def _is_intact(digest: bytes, data: bytes | memoryview, sums: list[int]) -> bool:
+    """Return True if these are the blocks with the checksums `sums`.
+
+    The checksums are combined into that of all blocks. One call for each block would have to wait
+    for Python's lock each time.
+    """
+    if -(-len(data) // BLOCK_BYTES) != len(sums):
+        return False
+    expected = begun = int.from_bytes(digest[:4])
+    for number, checksum in enumerate(sums):
+        size = min(BLOCK_BYTES, len(data) - number * BLOCK_BYTES)
+        expected = combine_crc32c(expected ^ begun, checksum, size)
+    return bool(crc32c(data, begun) == expected)
 
 
 def _noted_checksums(handle: int) -> list[int]:
@@ -154,7 +170,7 @@ def _table(digest: bytes, stored: bytes) -> tuple[list[int], list[int]]:
     return bounds, [*sums]
 
 
-def _unpack(stored: bytes, bounds: list[int]) -> bytes:
+def _unpack(stored: bytes | memoryview, bounds: list[int]) -> bytes:
     """Return the blocks in the frames between these bounds, or b"" if one is damaged."""
     view = memoryview(stored)
     try:

@@ -86,7 +86,8 @@ class Chunks(Protocol):
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         """Return the bytes of a chunk, or those from `start` up to `stop`.
 
-        Damage outside that range may go unnoticed.
+        All of a chunk is verified by its name. With a `stop`, the checksums of the blocks in the
+        range may do instead, which is quicker. Damage outside that range may go unnoticed.
 
         The Deferred fails with `MissingChunks` if the chunk is not there. It fails with `Corrupt`
         if the chunk is corrupt, and the chunk is then removed. Another `StorageFault` means that
@@ -419,7 +420,7 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
             return found
         stored = _read_all(handle)
         data = verify(digest, chunk_files.content_of(digest, stored))
-        if data is stored and (stop is not None or chunk_files.lacks_checksums(handle)):
+        if data is stored and chunk_files.lacks_checksums(handle, are_doubted=stop is not None):
             chunk_files.note_checksums(handle, digest, data)
         return data[start:stop]
     finally:

@@ -66,7 +66,7 @@ def read_ahead(path: str) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_WILLNEED)
 
 
-def _from_memory(handle: int, size: int, at: int) -> bytes:
+def _from_memory(handle: int, size: int, at: int) -> memoryview:
     """Do what `os.pread` does, but end before the first byte that is only on the disk."""
     room = bytearray(size)
-    return bytes(memoryview(room)[: read_at_once(handle, room, at)])
+    return memoryview(room)[: read_at_once(handle, room, at)]
