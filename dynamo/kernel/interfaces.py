@@ -22,6 +22,7 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.traffic import TrafficReport
+from dynamo.runtime.memory_budget import MemoryBudget
 
 Liveness = Literal["alive", "suspect", "dead", "left"]
 
@@ -173,6 +174,8 @@ class ClusterView(Protocol):
     second_ring: Ring | None
     """A ring that writes have to reach as well while the ring changes, else None
     (`dynamo.kernel.ring.layout.layout`)."""
+    transfers: MemoryBudget
+    """The memory for chunks that this node copies between members, or computes."""
 
     @property
     def revision(self) -> int:

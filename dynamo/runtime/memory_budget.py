@@ -37,6 +37,9 @@ WAITING_MAX = 4096
 STREAMS_PART = 0.75
 """The part of the budget that streams may take. The rest is for bytes that cannot wait."""
 
+SPARE_PART = 0.5
+"""Other work may use the memory of a budget until this part of it is in use."""
+
 FREE_EVERY_S = 0.02
 """Seconds between two attempts to free memory while streams wait."""
 
@@ -181,6 +184,10 @@ class MemoryBudget:
         self.used += size
         return MemoryLease(self, size)
 
+    def try_spare(self, size: int) -> MemoryLease | None:
+        """Take memory for work that can do without it. Return None unless plenty is left."""
+        return self.try_take(size) if self.used + size <= self.limit * SPARE_PART else None
+
     async def take(self, size: int) -> MemoryLease:
         """Take memory for a stream, and wait for it if necessary. Raises `Overloaded` in the
         end."""
@@ -251,3 +258,22 @@ class MemoryBudget:
         self._freeing = None
         if missing > 0:
             self._freeing = self._clock.callLater(FREE_EVERY_S, self._free_memory)
+
+
+class ReservedBudget(MemoryBudget):
+    """Memory for work that no client may hold up. It also uses what `neighbour` can spare.
+
+    Only streams use it. Take all that a step needs at once, and nothing more until it is freed. A
+    step that needs more than `limit` bytes runs alone.
+    """
+
+    def __init__(
+        self, clock: IReactorTime, limit: int, patience_s: float, neighbour: MemoryBudget
+    ) -> None:
+        super().__init__(clock, limit, patience_s)
+        self._for_streams, self._neighbour = limit, neighbour
+
+    def try_take(self, size: int) -> MemoryLease | None:
+        if size > self.limit:
+            return self._neighbour.try_spare(size) or super().try_take(size)
+        return super().try_take(size) or self._neighbour.try_spare(size)

@@ -17,6 +17,7 @@ from dynamo.runtime.memory_budget import (
     LENT_S,
     MemoryBudget,
     MemoryLease,
+    ReservedBudget,
 )
 
 
@@ -220,3 +221,27 @@ def test_streams_never_get_more_than_three_quarters_of_the_budget(sizes: list[in
     for size in sizes:
         start(budget, size)
         assert budget.used <= 75
+
+
+def test_a_reserved_budget_uses_what_its_neighbour_can_spare() -> None:
+    clock = Clock()
+    neighbour = MemoryBudget(clock, 100)
+    reserved = ReservedBudget(clock, 20, 10.0, neighbour)
+    rooms = [reserved.try_take(10) for _ in range(8)]
+    assert (rooms[-1], reserved.used, neighbour.used) == (None, 20, 50)
+    assert neighbour.try_take(25) is not None
+    _, seen = start(reserved, 10)
+    assert not seen
+    for room in filter(None, rooms):
+        room.free()
+    assert (len(seen), reserved.used, neighbour.used) == (1, 10, 25)
+
+
+def test_a_step_that_is_larger_than_a_reserved_budget_borrows_or_runs_alone() -> None:
+    clock = Clock()
+    neighbour = MemoryBudget(clock, 100)
+    reserved = ReservedBudget(clock, 20, 10.0, neighbour)
+    assert reserved.try_take(30) is not None
+    assert (reserved.used, neighbour.used) == (0, 30)
+    assert reserved.try_take(30) is not None
+    assert reserved.try_take(30) is None

@@ -33,6 +33,7 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS
+from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
 from dynamo.sim.world.open_node import OpenNode
@@ -184,9 +185,9 @@ class ScriptedVersions:
 class ScriptedView:
     """A `ClusterView` without gossip. Tests set the ring and the state of the other nodes."""
 
-    def __init__(self, cluster: TestCluster, name: str) -> None:
+    def __init__(self, cluster: TestCluster, name: str, transfers: MemoryBudget) -> None:
         self._cluster = cluster
-        self.name = name
+        self.name, self.transfers = name, transfers
         self.ring = cluster.ring
         self.second_ring: Ring | None = None
         self.layout = Layout()
@@ -310,7 +311,7 @@ class LinkedCluster(ClusterParts):
     def _build_view(self) -> Any:
         node = self._node
         if not node.cluster.gossips:
-            return ScriptedView(node.cluster, node.name)
+            return ScriptedView(node.cluster, node.name, self.memory.transfers)
         view: Any = super()._build_view()
         view.dial = partial(FarPeer, node)
         return view

@@ -319,12 +319,13 @@ class ClusterSync:
 
     async def _upload(self, state: Original, offer: Offer, reply: Reply) -> Reply:
         """Send the pieces that the receiver lacks, and return its reply to the offer then."""
-        step = piece_bytes(offer.size)
+        step, memory = piece_bytes(offer.size), self.source.coordinator.bodies.budget
         for number in sorted(set(reply.lacking) & set(range(1, offer.pieces + 1))):
             start, stop = (number - 1) * step, min(number * step, offer.size)
             pieces = partial(self.source.stream, state, start, stop, as_stored=True)
-            body = await read_payload(pieces, stop - start)
-            await self.target.put_part(offer.key, reply.upload_id, number, body)
+            async with read_payload(pieces, stop - start, memory) as body:
+                await self.target.put_part(offer.key, reply.upload_id, number, body)
+            del body
         return (await self._offer([offer]))[0]
 
     async def _offer(self, offers: list[Offer]) -> list[Reply]:

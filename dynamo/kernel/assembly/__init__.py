@@ -10,6 +10,8 @@ Each layer is built from those before it:
 6. `peer_port.py`: the port that other nodes talk to. `limits.py` makes its server, and those for
    clients.
 
+`memory.py` divides the memory for bodies.
+
 `environment.py` has what comes from outside, such as the reactor and the disk. `seams.py` has the
 arguments by which features plug in.
 """

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.memory import MemoryParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
@@ -49,6 +50,7 @@ class ClusterParts:
         self._settings, self._env, self._storage = settings, env, storage
         self.refilling = RecoveryProgress(settings.node.name)
         """The part of a lost disk that the node has recovered from the other owners."""
+        self.memory = MemoryParts(settings.limits, env.reactor)
         cluster = settings.cluster
         opens = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
         self.signer = Signer(cluster.secrets, **opens)
@@ -127,4 +129,5 @@ class ClusterParts:
             timeout=max(timings.probe_deadline, PEER_TIMEOUT_S),
             rng=env.dice(),
             in_thread=env.in_thread,
+            transfers=self.memory.transfers,
         )

@@ -43,7 +43,7 @@ class Kernel:
         self.storage = storage = StorageParts(settings, env, self._observe)
         self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
         self.replica = replica = ReplicaParts(settings, env, storage, cluster)
-        self.limits = SharedLimits(settings.limits, env, seams, replica.admission)
+        self.limits = SharedLimits(settings.limits, env, seams, cluster.memory, replica.admission)
         self.coordinator = build_coordinator(*given, storage, cluster, replica, self.limits.clients)
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets

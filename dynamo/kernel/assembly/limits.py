@@ -1,8 +1,7 @@
 """The memory, connections and open files that all requests to a node share.
 
-Clients and peers have separate budgets, so that neither can use up what the other needs. A request
-from a peer never waits for another node, because its chunk goes straight to the disk. So two nodes
-whose memory is full of each other's chunks can still free it.
+Clients and peers have separate budgets, so that neither can use up what the other needs
+(`dynamo.kernel.assembly.memory`).
 """
 
 from __future__ import annotations
@@ -18,15 +17,12 @@ from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.memory import MemoryParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
-from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.process_limits import return_free_memory
-
-PEERS_PART = 0.25
-"""The part of the memory that is reserved for requests of peers."""
 
 FILES_KEPT_MAX = 4096
 """Most open files that are reserved. Half of them are for peers and half for the disk."""
@@ -45,18 +41,19 @@ class SharedLimits:
     """
 
     def __init__(
-        self, limits: LimitsConfig, env: Environment, seams: Seams, admission: AdmissionControl
+        self,
+        limits: LimitsConfig,
+        env: Environment,
+        seams: Seams,
+        memory: MemoryParts,
+        admission: AdmissionControl,
     ) -> None:
         self._limits, self._env, self._seams, self._admission = limits, env, seams, admission
         reactor, open_files = env.reactor, env.open_files
-        for_peers = int(limits.memory_bytes * PEERS_PART)
         kept = min(FILES_KEPT_MAX, open_files // 2)
-        self.clients = MemoryBudget(
-            reactor, limits.memory_bytes - for_peers, limits.request_timeout
-        )
+        self.clients, self.peers, self._transfers = memory.clients, memory.peers, memory.transfers
         if env.spool is not None:
             self.clients.after_pauses = return_free_memory
-        self.peers = MemoryBudget(reactor, for_peers, limits.request_timeout)
         self.running: set[Request] = set()
         """The requests of clients whose handlers wait."""
         self._connections = {
@@ -111,7 +108,7 @@ class SharedLimits:
 
     def readings(self) -> Iterable[Gauge]:
         """Return the metrics of the budgets."""
-        budgets = {"api": self.clients, "cluster": self.peers}
+        budgets = {"api": self.clients, "cluster": self.peers, "transfers": self._transfers}
         ports = self._connections.items()
         used = {(port,): budget.used for port, budget in budgets.items()}
         yield Gauge("request_memory_bytes", used, ("port",))

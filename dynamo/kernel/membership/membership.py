@@ -64,6 +64,7 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 from dynamo.log import make_logger
+from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Run
 
@@ -122,11 +123,13 @@ class Membership:
         timeout: float,
         rng: Random,
         in_thread: Run,
+        transfers: MemoryBudget,
     ) -> None:
         me, clock, protocol = identity.info(), identity.clock, identity.protocol
         self.name, self.identity, self.protocol = me.name, identity, protocol
         self._clock, self._pauses, self._client, self._swim = clock, pauses, client, swim
         self._node_state, self._buckets = identity.node_state, identity.buckets
+        self.transfers = transfers
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()

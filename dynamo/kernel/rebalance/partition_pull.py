@@ -37,6 +37,7 @@ from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.wire.peer_messages import Pull, PullReply, TreeRoots
 from dynamo.log import make_logger
+from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.text.phrases import spoken_size
 
 ROUND_MIN, ROUND_MAX = 8, 64
@@ -365,10 +366,11 @@ class PartitionPuller:
         view = self.context.view
         await self._renew_grant(peer)
         await self.pace.give_way()
-        if not await read_each(view.replica(view.name), [digest]):
-            return 0
-        data = await fetch_chunk(digest, [view.replica(peer), *other_members(view, peer)])
-        await view.replica(view.name).write_chunk(digest, data)
+        with await view.transfers.take(LARGE_READ):
+            if not await read_each(view.replica(view.name), [digest]):
+                return 0
+            data = await fetch_chunk(digest, [view.replica(peer), *other_members(view, peer)])
+            await view.replica(view.name).write_chunk(digest, data)
         self._chunk_bytes += len(data)
         return len(data)
 

@@ -42,6 +42,7 @@ from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
+from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.outcomes import all_results
 
 BATCH = 16
@@ -291,7 +292,11 @@ class CorruptionRepair(Task):
             holders = other_members(self.view, self.view.name)
             here = self.view.replica(self.view.name)
             await send_missing_chunks(
-                here, error.digests, lambda digest: fetch_chunk(digest, holders), pace=self
+                here,
+                error.digests,
+                lambda digest: fetch_chunk(digest, holders),
+                memory=self.view.transfers,
+                pace=self,
             )
             await self._rows.mend(bucket_id, key, record, latest=latest)
 
@@ -304,9 +309,11 @@ class CorruptionRepair(Task):
             return True
         except StorageFault:
             pass
+        room = await self.view.transfers.take(LARGE_READ)
         try:
-            data = await fetch_chunk(digest, other_members(self.view, self.view.name))
-            await self.records.chunks.write(digest, data)
+            with room:
+                data = await fetch_chunk(digest, other_members(self.view, self.view.name))
+                await self.records.chunks.write(digest, data)
         except DynamoError as error:
             log.debug("Chunk {name} could not be fetched yet: {why}", name=digest.hex(), why=error)
             for rebuilder in self.rebuilders:

@@ -283,6 +283,7 @@ class HintedHandoff(Task):
             replica,
             chunks[done:],
             lambda digest: fetch_chunk(digest, holders),
+            memory=self.view.transfers,
             bytes_max=BATCH_BYTES,
             pace=self,
         )

@@ -13,6 +13,7 @@ from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
+from dynamo.runtime.byte_source import LARGE_READ
 
 VERIFIED_AT_ONCE = 8
 """Chunks that one request makes a node read."""
@@ -67,8 +68,13 @@ async def confirm_chunks(
     if not isinstance(reply, peer_messages.ReadReply):
         raise PeerBroke(target.name, "did not answer with a record")
     for digest in sorted(reply.record.chunk_digests().intersection(unverified)):
-        try:
-            data = await view.replica(view.name).read_chunk(digest)
-        except (MissingChunks, Corrupt):
-            continue  # This node has nothing to lose. The target asks the others for it.
-        await target.write_chunk(digest, data)
+        with await view.transfers.take(LARGE_READ):
+            await _send_if_intact(view.replica(view.name), target, digest)
+
+
+async def _send_if_intact(here: Replica, target: Replica, digest: bytes) -> None:
+    try:
+        data = await here.read_chunk(digest)
+    except (MissingChunks, Corrupt):
+        return  # This node has nothing to lose. The target asks the others for it.
+    await target.write_chunk(digest, data)

@@ -1,7 +1,7 @@
 """Functions that bring records and chunks to the nodes that lack them.
 
 Background work hands in its task as `pace`. Several chunks then travel at once, with the pauses
-between them that clients need.
+between them that clients need. Each chunk waits for memory before it is read.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerRequest
+from dynamo.runtime.byte_source import LARGE_READ
+from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import all_results
 
 ASK_MAX = 1000
@@ -74,6 +76,7 @@ async def send_missing_chunks(
     source: Fetch,
     upload: bytes = b"",
     *,
+    memory: MemoryBudget,
     bytes_max: float = math.inf,
     pace: Pace | None = None,
 ) -> int:
@@ -82,20 +85,24 @@ async def send_missing_chunks(
     `source(digest)` returns a chunk's bytes. If `upload` is given, the target keeps all of the
     chunks until the upload ends. This stops when it has sent `bytes_max` bytes. Return how many of
     the `digests` the target has now, from the first one on. Errors of the target and of the source
-    are raised.
+    are raised, and `Overloaded` if `memory` has no room for long.
     """
     sent, lacking = 0, deque[bytes]()
 
-    async def send() -> None:
+    async def copy(digest: bytes) -> None:
         nonlocal sent
+        data = await source(digest)
+        sent += len(data)
+        await target.write_chunk(digest, data, upload)
+
+    async def send() -> None:
         try:
             while lacking and sent < bytes_max:
                 digest = lacking.popleft()
                 if pace is not None:
                     await pace.give_way()
-                data = await source(digest)
-                sent += len(data)
-                await target.write_chunk(digest, data, upload)
+                with await memory.take(LARGE_READ):
+                    await copy(digest)
         except Exception:
             lacking.clear()  # The other senders end too.
             raise
@@ -144,7 +151,11 @@ async def with_chunks(
     except MissingChunks as error:
         holders = [view.replica(view.name), *other_members(view, target.name)]
         await send_missing_chunks(
-            target, error.digests, lambda digest: fetch_chunk(digest, holders), pace=pace
+            target,
+            error.digests,
+            lambda digest: fetch_chunk(digest, holders),
+            memory=view.transfers,
+            pace=pace,
         )
     return await store()
 

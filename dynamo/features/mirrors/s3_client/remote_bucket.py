@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import AsyncGenerator, Callable, Container, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Mapping
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 from xml.etree.ElementTree import Element
@@ -25,11 +25,12 @@ from dynamo.features.mirrors.s3_client.listing import Listed, make_query, mark_s
 from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import read_tree
 
 HELD_BYTES_MAX = 8 * 1024 * 1024
-"""Size of the largest body that waits in memory. A larger one is read twice."""
+"""Size of the largest body that may wait in memory. A larger one is read twice."""
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
 
@@ -63,17 +64,24 @@ def make_payload(data: bytes) -> Payload:
     return Payload(len(data), md5, hashlib.sha256(data).digest(), data)
 
 
-async def read_payload(pieces: Pieces, size: int) -> Payload:
-    """Return the payload of the `size` bytes that `pieces()` yields."""
-    md5, sha256, held = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
-    async with aclosing(pieces()) as stream:
-        async for piece in stream:
-            md5.update(piece)
-            sha256.update(piece)
-            if size <= HELD_BYTES_MAX:
-                held.append(piece)
-    data = b"".join(held) if size <= HELD_BYTES_MAX else pieces
-    return Payload(size, md5.digest(), sha256.digest(), data)
+@asynccontextmanager
+async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> AsyncIterator[Payload]:
+    """Provide the payload of the `size` bytes that `pieces()` yields.
+
+    They wait in memory only if the budget can spare it, also for the copy that joins them.
+    """
+    room = memory.try_spare(2 * size) if size <= HELD_BYTES_MAX else None
+    with room or nullcontext():
+        md5, sha256, held = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
+        async with aclosing(pieces()) as stream:
+            async for piece in stream:
+                md5.update(piece)
+                sha256.update(piece)
+                if room:
+                    held.append(piece)
+        data = b"".join(held) if room or not size else pieces
+        held.clear()
+        yield Payload(size, md5.digest(), sha256.digest(), data)
 
 
 def piece_bytes(size: int) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from html import escape
 from itertools import accumulate, pairwise
@@ -101,11 +101,10 @@ class Uploader:
         try:
             if spans:
                 return await in_parts(spans)
-            body = await _read(source, original, 0, version.size)
-            ask = partial(self.target.ask, "PUT", original.key, body=body)
-            return _check_arrival(
-                await self.workarounds.send("put", ask, {**headers, **condition}), body
-            )
+            async with _read(source, original, 0, version.size) as body:
+                ask = partial(self.target.ask, "PUT", original.key, body=body)
+                answer = await self.workarounds.send("put", ask, {**headers, **condition})
+                return _check_arrival(answer, body)
         except StoreRefused as error:
             is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
             is_at_end = error.asked.method == "POST" and "uploadId" in error.asked.query
@@ -129,10 +128,12 @@ class Uploader:
         upload = await self._begin(key, label_of(original), spans, headers)
         try:
             for start, stop in spans[len(upload.etags) :]:
-                number, body = len(upload.etags) + 1, await _read(source, original, start, stop)
-                answer = await self.target.put_part(key, upload.id, number, body)
+                number = len(upload.etags) + 1
+                async with _read(source, original, start, stop) as part:
+                    answer = await self.target.put_part(key, upload.id, number, part)
                 # Another task, such as a repair, may send the same upload.
-                upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, body))]
+                upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, part))]
+                del part
                 upload.failures = 0
             listed = "".join(
                 f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
@@ -275,5 +276,8 @@ def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
     return answer
 
 
-async def _read(source: SourceBucket, original: Original, start: int, stop: int) -> Payload:
-    return await read_payload(partial(source.stream, original, start, stop), stop - start)
+def _read(
+    source: SourceBucket, original: Original, start: int, stop: int
+) -> AbstractAsyncContextManager[Payload]:
+    pieces = partial(source.stream, original, start, stop)
+    return read_payload(pieces, stop - start, source.coordinator.bodies.budget)

@@ -22,7 +22,7 @@ from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
-from dynamo.runtime.memory_budget import MemoryLease
+from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
 from dynamo.runtime.outcomes import all_results
 
 WINDOW = 3
@@ -112,7 +112,9 @@ class ChunkFanOut(Poll[_Piece, None]):
         """
         await self._catch_up(min(WINDOW, self._sent // WARM_CHUNKS) if is_busy else WINDOW, timeout)
 
-    async def share(self, digests: Sequence[bytes], source: Fetch, timeout: float) -> None:
+    async def share(
+        self, digests: Sequence[bytes], source: Fetch, memory: MemoryBudget, timeout: float
+    ) -> None:
         """Send each target those of the chunks that it lacks, until enough of them have all.
 
         That may take long. It fails if no target makes progress for `timeout` seconds.
@@ -129,7 +131,8 @@ class ChunkFanOut(Poll[_Piece, None]):
         async def send(replica: Replica) -> None:
             nonlocal progress
             for at in range(0, len(digests), ASK_MAX):
-                await send_missing_chunks(replica, digests[at : at + ASK_MAX], fetch, self.upload)
+                some = digests[at : at + ASK_MAX]
+                await send_missing_chunks(replica, some, fetch, self.upload, memory=memory)
                 progress += 1
 
         self._send_to_all(tuple(digests), (), lambda to: Deferred.fromCoroutine(send(to)))

@@ -244,6 +244,7 @@ class BodyTransfer:
                     room.free()
                     raise
                 spread.send(digest, data, room)
+                del data  # The next chunk may have to wait for the memory of this one.
                 await self._wait_for_room(spread)
             await spread.complete(self.timeout)
         except BaseException:
@@ -283,7 +284,7 @@ class BodyTransfer:
             return await source.fetch_whole(digest)
 
         try:
-            await spread.share(stored.chunks, fetch, self.timeout)
+            await spread.share(stored.chunks, fetch, self.budget, self.timeout)
         except BaseException:
             spread.discard(stored.chunks)
             raise
