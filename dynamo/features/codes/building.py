@@ -8,7 +8,6 @@ an upload.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 import attrs
 from msgspec.structs import replace
@@ -17,8 +16,8 @@ from twisted.internet.defer import DeferredLock, DeferredSemaphore
 from dynamo.errors import DynamoError, MissingChunks, NotReady, StorageFull
 from dynamo.features.codes.reading import FileLost, FragmentReader, Readers
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.features.codes.stripes import make_chunks
-from dynamo.kernel.model.formats.fragments import Cut, Fragment
+from dynamo.features.codes.stripes import Made, Stripes
+from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
@@ -30,8 +29,8 @@ from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.runtime.outcomes import all_results
 
 BUILDS_AT_ONCE = 4
-STRIPES_AT_ONCE, CHUNKS_AT_ONCE = 4, 16
-"""Most stripes on which a build works at the same time, and most chunks in these."""
+STRIPES_AT_ONCE = 4
+"""Stripes on which a build works at the same time."""
 
 BUILDS_MAX = 256
 """Builds that a member keeps in memory. Further files have to wait."""
@@ -57,12 +56,12 @@ class Build:
     """The name under which its chunks are kept."""
 
     asked_at: float = 0.0
-    stripes: int = 0
-    made: list[bytes] = attrs.field(factory=list)
-    """The number of stripes that are done, and its chunks of these."""
+    made: list[Made] = attrs.field(factory=list)
+    """The stripes that are done, without their bytes."""
 
-    sizes: list[int] = attrs.field(factory=list)
-    cut: Cut | None = None
+    written: list[bytes] = attrs.field(factory=list)
+    """The chunks that are kept for it."""
+
     error: DynamoError | None = None
     """The reason why its last slice has failed."""
 
@@ -73,7 +72,7 @@ class Build:
     @property
     def is_complete(self) -> bool:
         """Return True if all its chunks are made."""
-        return self.stripes >= self.fragment.stripes
+        return len(self.made) >= self.fragment.stripes
 
 
 @attrs.define(eq=False)
@@ -81,6 +80,7 @@ class Builder:
     """The builds of one member."""
 
     readers: Readers
+    stripes: Stripes
     records: RecordStore
     builds: dict[bytes, Build] = attrs.field(factory=dict)
     """By the row of the fragment."""
@@ -124,7 +124,7 @@ class Builder:
                 is_passing = isinstance(error, MissingChunks) and not isinstance(error, FileLost)
                 if build.is_complete or not is_passing:
                     self._end(build)
-            if not build.stripes:
+            if not build.made:
                 self._end(build)
 
     def drop_unwanted(self) -> None:
@@ -137,23 +137,26 @@ class Builder:
                 self._end(build)
 
     async def _make_next(self, build: Build) -> None:
-        fragment, view = build.fragment, self.readers.plans.view
-        count = min(STRIPES_AT_ONCE, max(CHUNKS_AT_ONCE // fragment.k, 1))
-        numbers = range(build.stripes, min(build.stripes + count, fragment.stripes))
-        made = await make_chunks(build.reader, fragment, numbers)
-        chunks = [chunk for each in made for chunk in each.chunks.items()]
-        build.stripes, build.cut = numbers.stop, made[-1].cut
-        build.made += [digest for digest, _ in chunks]
-        build.sizes += [size for each in made for size in each.sizes]
-        write = partial(view.replica(view.name).write_chunk, upload=build.upload, is_verified=True)
-        await all_results(write(digest, data) for digest, data in chunks)
+        numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
+        build.made += await all_results(self._make(build, number) for number in numbers)
+
+    async def _make(self, build: Build, number: int) -> Made:
+        """Put the fragment's chunk of a stripe on this disk."""
+        view = self.readers.plans.view
+        made = await self.stripes.make(build.reader, build.fragment, number)
+        if made.data:
+            build.written.append(made.digest)
+            write = view.replica(view.name).write_chunk
+            await write(made.digest, made.data, build.upload, is_verified=True)
+        return made._replace(data=b"")
 
     async def _store(self, build: Build) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
         plan, plans = build.plan, self.readers.plans
-        fragment = replace(build.fragment, cut=build.cut)
+        fragment = replace(build.fragment, cut=build.made[-1].cut)
         if fragment.index >= fragment.k:
-            fragment = replace(fragment, parity=tuple(build.made), sizes=tuple(build.sizes))
+            sizes = tuple([size for each in build.made for size in each.sizes])
+            fragment = replace(fragment, parity=tuple([m.digest for m in build.made]), sizes=sizes)
         record = fragment.as_record()
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
@@ -163,8 +166,8 @@ class Builder:
         await plans.view.protocol.raise_oldest(CODED_FILES)
         await self.records.submit_versions((plan.bucket_id, fragment.key), record.versions, [], job)
         self.built += 1
-        self.records.free(self.records.uses.end_upload(build.made, build.upload))
-        build.made, build.is_stored, self.is_full = [], True, False
+        self.records.free(self.records.uses.end_upload(build.written, build.upload))
+        build.written, build.is_stored, self.is_full = [], True, False
         self._end(build)
         for watcher in self.watchers:
             watcher(build)
@@ -174,6 +177,6 @@ class Builder:
         build.is_over = True
         if self.builds.get(build.row) is build:
             del self.builds[build.row]
-        self.records.uses.end_upload(build.made, build.upload)
-        self.records.free(build.made)
-        build.made = []
+        self.records.uses.end_upload(build.written, build.upload)
+        self.records.free(build.written)
+        build.written = []

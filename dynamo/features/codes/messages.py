@@ -16,6 +16,7 @@ from dynamo.kernel.wire.protocol import CODED_FILES
 BUILDS = Lane(4)
 """For requests that make the peer work for a second."""
 
+STRIPES = Lane(4)
 SEARCHES = Lane(2)
 CHORES = Lane(1)
 
@@ -132,6 +133,31 @@ class ListFragments(PeerRequest, frozen=True, tag=107):
     key: bytes
 
 
+class Source(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk of a stripe, and a member that has it."""
+
+    index: int
+    digest: bytes
+    holder: str
+    size: int = 0
+    """Its length, if that is known."""
+
+
+class ComputeChunk(PeerRequest, frozen=True, tag=108):
+    """Ask the peer to compute the chunk `index` of a stripe, and to send it."""
+
+    lane = STRIPES
+    since = CODED_FILES
+
+    k: int
+    index: int
+    sources: tuple[Source, ...]
+    """As many as the stripe has data chunks. For parity, they are these."""
+
+    size: int = 0
+    """The length of the chunk, unless it is parity."""
+
+
 class KeepReply(PeerReply, frozen=True, tag=100):
     """The reply to `KeepFragments`."""
 
@@ -223,6 +249,18 @@ class FragmentsReply(PeerReply, frozen=True, tag=107):
     """The id of the content, k and the index of each fragment."""
 
 
+class ComputedReply(PeerReply, frozen=True, tag=108):
+    """The reply to `ComputeChunk`."""
+
+    data: bytes
+    digest: bytes = b""
+    sizes: tuple[int, ...] = ()
+    """For parity: its name, and the lengths of the stripe's data chunks."""
+
+    def payload_bytes(self) -> int:
+        return len(self.data)
+
+
 MESSAGES = (
     KeepFragments,
     FindChunks,
@@ -232,9 +270,11 @@ MESSAGES = (
     BucketsFreed,
     ReadCoding,
     ListFragments,
+    ComputeChunk,
     KeepReply,
     FoundReply,
     YesReply,
     CodingReply,
     FragmentsReply,
+    ComputedReply,
 )

@@ -19,7 +19,6 @@ from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.messages import CodedFile, Content, NameFragments
 from dynamo.features.codes.reading import FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.features.codes.stripes import make_chunks
 from dynamo.features.codes.walking import BATCH, Walk, Walker, worst
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -179,8 +178,8 @@ class FragmentMoving(Walker):
         for number in lacking[:MENDED_AT_ONCE]:
             await self.give_way()
             try:
-                (made,) = await make_chunks(reader, fragment, [number])
-                await records.chunks.write(own[number], b"".join(made.chunks.values()))
+                made = await self.builder.stripes.make(reader, fragment, number)
+                await records.chunks.write(own[number], made.data)
             except StorageFault as error:
                 return Verdict("failed", str(error))
             self._lost.pop(own[number], None)

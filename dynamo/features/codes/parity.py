@@ -24,7 +24,7 @@ def compute(known: Mapping[int, bytes], wanted: int) -> bytes:
     headers = _headers(k, padded)
     given = [headers[index] + chunk.ljust(padded, b"\0") for index, chunk in known.items()]
     (made,) = driver.reconstruct(given, [wanted])
-    return bytes(made[len(headers[wanted]) :][:size])
+    return bytes(memoryview(made)[len(headers[wanted]) :][:size])
 
 
 def make_parity(chunks: Sequence[bytes], k: int, index: int) -> bytes:

@@ -114,31 +114,58 @@ class FragmentReader:
     _silent: set[str] = attrs.field(factory=set)
     """Members that have failed or were late. Only the last try of a chunk asks them again."""
 
-    _turn: DeferredLock = attrs.field(factory=DeferredLock)
+    _searching: DeferredLock = attrs.field(factory=DeferredLock)
+    _fetching: DeferredLock = attrs.field(factory=DeferredLock)
 
     def avoid(self, name: str) -> None:
         """Do not wait for a member again while there is another way."""
         self._silent.add(name)
 
     async def fetch(self, digest: bytes) -> bytes:
-        """Return a chunk, as `fetch_all` does."""
-        return (await self.fetch_all([digest]))[0]
+        """Return a chunk as `fetch_all` does. Calls take turns, so `recent` serves the next one."""
+        async with self._fetching:
+            return (await self.fetch_all([digest]))[0]
 
     async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
-        """Return some neighbouring data chunks. Raises `MissingChunks`, or even `FileLost`."""
+        """Return some neighbouring chunks of the file. Raises `MissingChunks`, or `FileLost`."""
         have: dict[bytes, bytes] = {}
-        async with self._turn:
-            await self._gather(digests, have, SILENT_S)
-            while lacking := [digest for digest in digests if digest not in have]:
+        await self.look_for(digests[0])
+        await self._gather(digests, have, SILENT_S)
+        while lacking := [digest for digest in digests if digest not in have]:
+            async with self._searching:
                 await self._search_near(lacking[0])
                 await self._gather(lacking, have, SILENT_S)
                 if lacking[0] not in have:
                     await self._try_everybody(lacking[0], have)
         return [have[digest] for digest in digests]
 
+    async def read(self, digest: bytes) -> bytes | None:
+        """Return a chunk or a piece if one of its known holders sends it intact."""
+        have: dict[bytes, bytes] = {}
+        await self._read(digest, have, SILENT_S)
+        return have.get(digest)
+
+    async def look_for(self, digest: bytes) -> None:
+        """Ask the members near the key about a chunk of the file, unless something is known."""
+        async with self._searching:
+            is_cut = any(digest in cut.chunks for cut in self.cuts)
+            if not (is_cut or digest in self._holders or digest in self._stripes):
+                await self._search_near(digest)
+
+    def holders_of(self, digest: bytes) -> list[str]:
+        """Return the known holders of a chunk that are within reach, the best first."""
+        names = self._holders.get(digest, {}).keys() - self._silent
+        me = self.shared.plans.view.name
+        # Copies share the load by the chunk's name.
+        return sorted(names, key=lambda name: (name != me, digest_of(name.encode() + digest)))
+
+    def stripes_of(self, k: int, chunks: tuple[bytes, ...]) -> list[Stripe]:
+        """Return the stripe with these data chunks, once for each parity that is known."""
+        return [s for s in self._stripes.get(chunks[0], ()) if (s.k, s.chunks) == (k, chunks)]
+
     async def find_cuts(self, digest: bytes, holder: str | None) -> None:
         """Learn the `cuts` of the file with this chunk. Ask only `holder`, if it has a fragment."""
-        async with self._turn:
+        async with self._searching:
             if holder is not None and self.spare is None:
                 await self._search(digest, {holder}, SEARCH_S)
             if not (self._holders or self.cuts):
@@ -220,9 +247,7 @@ class FragmentReader:
             have[digest] = data
             return
         view, holders = self.shared.plans.view, self._holders.get(digest, {})
-        # Copies share the load by the chunk's name.
-        names = sorted(holders.keys() - self._silent, key=lambda n: digest_of(n.encode() + digest))
-        names.sort(key=view.name.__ne__)
+        names = self.holders_of(digest)
         asked = Inquiry(lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence)
         await asked.start(seconds)
         self._silent |= asked.open
@@ -269,7 +294,7 @@ class FragmentReader:
 
     def _is_in_reach(self, digest: bytes) -> bool:
         is_recent = self.recent is not None and self.recent.get(digest) is not None
-        return is_recent or not self._silent.issuperset(self._holders.get(digest, ()))
+        return is_recent or bool(self.holders_of(digest))
 
     def _keep(self, digest: bytes, data: bytes, have: dict[bytes, bytes]) -> None:
         have[digest] = data

@@ -19,6 +19,7 @@ from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.reading import Readers, RecentChunks
 from dynamo.features.codes.rebuilding import Rebuilding
 from dynamo.features.codes.status import CodeStatus
+from dynamo.features.codes.stripes import Stripes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -48,7 +49,7 @@ class Codes:
         readers, replica = downloads.readers, kernel.replica
         self.plans, clock = readers.plans, readers.clock
         plans, records = self.plans, kernel.storage.records
-        self.builder = Builder(readers, records)
+        self.builder = Builder(readers, Stripes(readers), records)
         self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
         self.rebuilding = Rebuilding(plans, clock)
         self.moving = FragmentMoving(plans, clock, self.builder)
@@ -67,8 +68,10 @@ class Codes:
         kernel.env.metrics.add_gauges(self.status.readings)
 
     def _handlers(self, finder: Finder) -> dict[type[PeerRequest], Handler]:
+        compute = self.builder.stripes.compute_for_peer
         return {
             messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
+            messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
             messages.FindChunks: finder.find,
             messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
             messages.FragmentCheck: self.freeing.check,

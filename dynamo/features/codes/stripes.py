@@ -1,22 +1,45 @@
-"""Makes the chunks that a fragment has of some stripes, from the chunks of the file."""
+"""Makes the chunk that a fragment has of a stripe.
+
+To compute a chunk takes k others. If the holder fetched them all, an empty disk would fill at a
+k-th of the speed of its link. So it asks a member that has one of them to compute the chunk, and
+each stripe goes to another one. Only if that fails does it read the file's chunks itself.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
-from dynamo.features.codes.parity import make_parity
-from dynamo.features.codes.reading import FragmentReader
-from dynamo.features.codes.rules.cutting import cut_stripe, may_cut
+import attrs
+from twisted.internet.defer import DeferredSemaphore
+
+from dynamo.errors import BadRequest, MissingChunks
+from dynamo.features.codes.messages import ComputeChunk, ComputedReply, Source
+from dynamo.features.codes.parity import compute, make_parity
+from dynamo.features.codes.reading import FragmentReader, Readers
+from dynamo.features.codes.rules.cutting import cut_stripe, longest_chunk, may_cut
+from dynamo.features.codes.rules.setting import K_MAX, M_MAX
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
-from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.storage.disk.chunks import digest_of, verify
+from dynamo.kernel.wire.message import PeerReply
+
+STRIPES_MAX = 4
+"""Stripes that a member has in memory at a time."""
+
+COMPUTE_S = 2 * SILENT_S
+"""Seconds that another member may take to compute a chunk."""
 
 
 class Made(NamedTuple):
     """The part of one stripe that belongs to a fragment."""
 
-    chunks: Mapping[bytes, bytes]
-    """Its chunk by digest. A short last stripe has none for some fragments."""
+    digest: bytes = b""
+    data: bytes = b""
+    """Both are empty if a short last stripe has no chunk for this fragment."""
 
     sizes: Sequence[int] = ()
     """For parity, the lengths of the stripe's data chunks."""
@@ -24,35 +47,124 @@ class Made(NamedTuple):
     cut: Cut | None = None
 
 
-async def make_chunks(
-    reader: FragmentReader, fragment: Fragment, numbers: Sequence[int]
-) -> list[Made]:
-    """Return what a fragment has of the stripes with these numbers. Raises as the reader does."""
-    digests = [digest for number in numbers for digest in _needed(fragment, number)]
-    have = dict(zip(digests, await reader.fetch_all(digests), strict=True))
-    return await reader.shared.in_thread(lambda: [_make(fragment, n, have) for n in numbers])
+@attrs.define(eq=False)
+class Stripes:
+    """The work on single stripes, for this member's fragments and for those of others."""
+
+    readers: Readers
+    _room: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(STRIPES_MAX))
+
+    async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> Made:
+        """Return a fragment's part of the stripe `number`, verified. Raises as the reader does."""
+        k, index = fragment.k, fragment.index
+        digests = fragment.chunks[number * k : (number + 1) * k]
+        may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
+        needed = digests if may_be_cut or index >= k else digests[index : index + 1]
+        if not needed:
+            return Made()
+        await reader.look_for(needed[0])
+        cut = _known_cut(reader, fragment, digests) if may_be_cut else None
+        is_known = cut or not may_be_cut or reader.stripes_of(k, digests)
+        if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
+            return made._replace(cut=cut)
+        async with self._room:
+            chunks = await reader.fetch_all(needed)
+            if index < k and not may_be_cut:
+                return Made(needed[0], chunks[0])
+            work = partial(_make_here, fragment, may_be_cut, digests, chunks)
+            return await self.readers.in_thread(work)
+
+    async def _get(
+        self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+    ) -> Made | None:
+        """Return a chunk of the stripe with these data chunks, if one member sends it."""
+        if len(chunks) <= index < k:
+            return Made()
+        if index < k and reader.holders_of(chunks[index]):
+            data = await reader.read(chunks[index])
+            return Made(chunks[index], data) if data else None
+        view, poll = self.readers.plans.view, Poll[str, PeerReply](self.readers.clock)
+        if (found := _find_helper(reader, k, index, chunks)) is None:
+            return None
+        helper, op = found
+        poll.ask(helper, view.replica(helper).call(op))
+        await poll.wait(COMPUTE_S)
+        if isinstance(reply := poll.answers.get(helper), ComputedReply):
+            digest = chunks[index] if index < k else reply.digest
+            if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
+                return Made(digest, reply.data, reply.sizes)
+        elif poll.open:
+            reader.avoid(helper)
+        return None
+
+    async def compute_for_peer(self, op: ComputeChunk) -> ComputedReply:
+        """Answer a member that lacks a chunk. Raises `MissingChunks` if a source sends nothing."""
+        indexes, view = [source.index for source in op.sources], self.readers.plans.view
+        if not 0 < len(set(indexes)) == len(indexes) <= op.k <= K_MAX or not all(
+            0 <= index < op.k + M_MAX for index in (op.index, *indexes)
+        ):
+            raise BadRequest("bad_fragment", "These chunks are no stripe.")
+        poll = Poll[tuple[str, int], bytes](self.readers.clock)
+        async with self._room:
+            for each in op.sources:
+                read = view.replica(each.holder).read_chunk(each.digest, 0, each.size or None)
+                poll.ask((each.holder, each.index), read)
+            await poll.wait(SILENT_S)
+            known = {index: data for (_, index), data in poll.answers.items()}
+            if lacking := [each.digest for each in op.sources if each.index not in known]:
+                raise MissingChunks(tuple(lacking))
+            self.readers.computed += op.index < op.k
+            return await self.readers.in_thread(partial(_compute_for_peer, op, known))
 
 
-def _may_cut(fragment: Fragment, number: int) -> bool:
-    return number == fragment.stripes - 1 and may_cut(fragment.k, fragment.stripes)
+def _known_cut(reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]) -> Cut | None:
+    """Return the cut of the last stripe, if another fragment with the same k has told it."""
+    length = partial(longest_chunk, fragment.k, fragment.stripes)
+    cuts = (cut for cut in reader.cuts if cut.chunks == last)
+    return next((cut for cut in cuts if cut.piece_bytes == length(cut.sizes)), None)
 
 
-def _needed(fragment: Fragment, number: int) -> tuple[bytes, ...]:
-    """Return the chunks of the file from which a fragment gets its chunk of a stripe."""
-    k, index = fragment.k, fragment.index
-    stripe = fragment.chunks[number * k : (number + 1) * k]
-    return stripe if index >= k or _may_cut(fragment, number) else stripe[index : index + 1]
+def _find_helper(
+    reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+) -> tuple[str, ComputeChunk] | None:
+    """Return a member that has as much of a stripe as any, and the request for it.
+
+    Return None if too little is known to be within reach.
+    """
+    names, stripes = dict(enumerate(chunks)), reader.stripes_of(k, chunks)
+    sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
+    for stripe in stripes if index < k else ():
+        names[stripe.index], sizes[stripe.index] = stripe.parity, max(stripe.sizes)
+    held = [(i, found) for i in sorted(names) if (found := reader.holders_of(names[i]))]
+    if len(held := held[: len(chunks)]) < len(chunks):
+        return None
+    counts, me = Counter(name for _, found in held for name in found), reader.shared.plans.view.name
+    helper = max(counts, key=lambda n: (counts[n], n == me, digest_of(n.encode() + chunks[0])))
+    sources = [
+        Source(i, names[i], helper if helper in found else found[0], sizes.get(i, 0))
+        for i, found in held
+    ]
+    return helper, ComputeChunk(k, index, tuple(sources), sizes[index] if index < k else 0)
 
 
-def _make(fragment: Fragment, number: int, have: Mapping[bytes, bytes]) -> Made:
-    k, index, digests = fragment.k, fragment.index, _needed(fragment, number)
-    chunks, cut = [have[digest] for digest in digests], None
-    if _may_cut(fragment, number):
-        if found := cut_stripe(k, fragment.stripes, digests, chunks):
-            (cut, chunks), digests = found, found[0].pieces
-        if index < k:
-            digests, chunks = digests[index : index + 1], chunks[index : index + 1]
-    if index < k:
-        return Made(dict(zip(digests, chunks, strict=True)), cut=cut)
-    parity = make_parity(chunks, k, index)
-    return Made({digest_of(parity): parity}, [*map(len, chunks)], cut)
+def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedReply:
+    if op.index < op.k:
+        behind_the_end = dict.fromkeys(range(len(known), op.k), b"")
+        return ComputedReply(compute(known | behind_the_end, op.index)[: op.size])
+    # Parity has no name yet that would show a wrong byte.
+    chunks = [verify(source.digest, known[source.index]) for source in op.sources]
+    parity = make_parity(chunks, op.k, op.index)
+    return ComputedReply(parity, digest_of(parity), tuple(map(len, chunks)))
+
+
+def _make_here(
+    fragment: Fragment, may_be_cut: bool, digests: Sequence[bytes], chunks: Sequence[bytes]
+) -> Made:
+    k, index, cut = fragment.k, fragment.index, None
+    if may_be_cut and (found := cut_stripe(k, fragment.stripes, digests, chunks)):
+        cut, chunks = found
+        digests = cut.pieces
+    if index >= k:
+        parity = make_parity(chunks, k, index)
+        return Made(digest_of(parity), parity, [*map(len, chunks)], cut)
+    return Made(digests[index], chunks[index], cut=cut) if index < len(chunks) else Made(cut=cut)
