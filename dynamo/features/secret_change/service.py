@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
-from twisted.internet.defer import DeferredList, succeed
+from twisted.internet.defer import succeed
 
 from dynamo.config.secret_folder import new_secret
 from dynamo.errors import BucketExists, DynamoError, NotReady, Refused
@@ -26,6 +26,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 from dynamo.log import make_logger
+from dynamo.ops.cluster.survey import ask_members
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import spoken_names
@@ -105,14 +106,10 @@ class SecretChanges:
 
     async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
         """Return the answer of each member outside these hosts, None if it gives none."""
-        names = self._members(without)
-        asked = [name for name in names if self._view.is_healthy(name)]
-        calls = (self._view.replica(name).call(SecretsRead()) for name in asked)
-        results = await DeferredList(
-            [call.addTimeout(ASK_S, self._clock) for call in calls], consumeErrors=True
-        )
-        replies = {n: r for n, (_, r) in zip(asked, results, strict=True)}
-        return {n: r if isinstance(r := replies.get(n), SecretsReply) else None for n in names}
+        names, view = self._members(without), self._view
+        asked = filter(view.is_healthy, names)
+        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), SecretsReply, ASK_S)
+        return {name: replies.get(name) for name in names}
 
     def _require_away(self, host: str) -> None:
         members = [name for name in self._members(()) if host_of(name) == host]

@@ -1,7 +1,8 @@
-"""A question to all members, for an answer that also says who is missing in it."""
+"""One question to several members. If all are asked, the answer also says who is missing in it."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeVar
 
 import msgspec
@@ -27,6 +28,22 @@ def count_members(view: ClusterView) -> int:
     return max(len(view.ring.members), 1)
 
 
+async def ask_members(
+    view: ClusterView,
+    clock: IReactorTime,
+    names: Iterable[str],
+    question: PeerRequest,
+    kind: type[R],
+    seconds: float,
+) -> tuple[dict[str, R], dict[str, BaseException]]:
+    """Return the replies that these members give in so many `seconds`, and their errors."""
+    poll = Poll[str, PeerReply](clock)
+    for name in names:
+        poll.ask(name, view.replica(name).call(question))
+    await poll.wait(seconds)
+    return {name: r for name, r in poll.answers.items() if isinstance(r, kind)}, poll.errors
+
+
 async def ask_all_members(
     view: ClusterView,
     clock: IReactorTime,
@@ -37,13 +54,9 @@ async def ask_all_members(
     """Return the replies of all members by name, and those that gave none in so many `seconds`."""
     livenesses = {member.name: member.liveness for member in view.members()}
     asked = [name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")]
-    poll = Poll[str, PeerReply](clock)
-    for name in asked:
-        poll.ask(name, view.replica(name).call(question))
-    await poll.wait(seconds)
-    replies = {name: reply for name, reply in poll.answers.items() if isinstance(reply, kind)}
+    replies, errors = await ask_members(view, clock, asked, question, kind, seconds)
     missing = sorted({*view.layout.names(), *asked} - replies.keys())
-    whys = (_why(poll.errors.get(name)) if name in asked else "is away" for name in missing)
+    whys = (_why(errors.get(name)) if name in asked else "is away" for name in missing)
     return replies, list(map(SilentNode, missing, whys))
 
 
