@@ -19,6 +19,8 @@ from dynamo.text.phrases import spoken_names
 CHUNKS_AT_ONCE = 2000
 """The files of one request have about so many chunks, if there are several."""
 
+TOO_FEW = "Too few fragments are left of a file."
+
 
 class Verdict(NamedTuple):
     """The answers of all holders about one file."""
@@ -29,6 +31,8 @@ class Verdict(NamedTuple):
 
     why: str = ""
     awaited: Sequence[str] = ()
+    key: bytes = b""
+    """The key of a fragment that cannot be mended."""
 
 
 def wait_for(names: Sequence[str]) -> Verdict:
@@ -105,7 +109,7 @@ def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> V
     if len(answers.get("yes", ())) == holders:
         return Verdict("kept")
     if "lost" in answers:
-        return Verdict("lost", "Too few fragments are left of a file.")
+        return Verdict("lost", TOO_FEW)
     if "later" in answers and ("no" not in answers or away):
         return Verdict("later")
     if "no" in answers or not away:

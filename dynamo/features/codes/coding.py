@@ -53,7 +53,7 @@ class Coding(Walker):
             if total is not None:
                 total.update(_count(walk.plan, after))
                 total.subtract(_count(walk.plan, large_versions(key, old)))
-        self.agenda.due.pop((plan.bucket_id, key), None)
+        self.agenda.discard((plan.bucket_id, key))
         self.troubles.pop((plan.bucket_id, key), None)
         self._note(plan, key, after)
 

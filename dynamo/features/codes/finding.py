@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -26,25 +27,37 @@ WINDOW = 256
 """Chunks of a file that one reply describes, besides those of the stripe before them."""
 
 
+class RowKeeper(Protocol):
+    """The task that mends rows: `dynamo.features.codes.moving.FragmentMoving`."""
+
+    def look_at(self, bucket_id: bytes, row: bytes) -> None: ...
+
+
 @attrs.define(eq=False)
 class Finder:
     """The handlers of `FindChunks` and `ListFragments`. Another thread reads the rows."""
 
     view: ClusterView
     records: RecordStore
+    moving: RowKeeper
 
-    def find(self, op: FindChunks) -> Deferred[FoundReply]:
-        return self.records.preloader.call(partial(self._find, op, self.view.layout.version))
+    async def find(self, op: FindChunks) -> FoundReply:
+        corrupt: list[bytes] = []
+        work = partial(self._find, op, self.view.layout.version, corrupt)
+        reply = await self.records.preloader.call(work)
+        for row in corrupt:
+            self.moving.look_at(op.bucket_id, row)
+        return reply
 
     def describe(self, op: ListFragments) -> Deferred[FragmentsReply]:
         return self.records.preloader.call(partial(self._describe, op))
 
-    def _find(self, op: FindChunks, layout: int) -> FoundReply:
+    def _find(self, op: FindChunks, layout: int, corrupt: list[bytes]) -> FoundReply:
         fragments: dict[tuple[int, int], None] = {}
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
         cuts: list[Cut] = []
-        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key):
+        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt):
             if op.digest not in fragment.chunks:
                 continue
             at, k = fragment.chunks.index(op.digest), fragment.k
@@ -63,17 +76,23 @@ class Finder:
         record = record_rows.look(view, record_rows.RECORDS, op.bucket_id, op.key).record
         versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
         rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
-        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, rows)))
+        sound = [row for row in list(rows) if fragment_rows.read_sound_row(view, row) is not None]
+        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, sound)))
 
 
-def _parts_of(view: View, bucket_id: bytes, key: bytes) -> Iterator[Fragment]:
-    """Yield the fragments of a key on this disk. A full copy counts as one with k = 1."""
+def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) -> Iterator[Fragment]:
+    """Yield the fragments of a key on this disk, and add its corrupt rows to `corrupt`.
+
+    A full copy counts as a fragment with k = 1.
+    """
     for table in record_rows.TABLES:
         for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)
     for row in list(fragment_rows.rows_under(view, fragment_rows.prefix_of(bucket_id, key))):
         if (fragment := fragment_rows.read_sound_row(view, row)) is not None:
             yield fragment
+        else:
+            corrupt.append(row)
 
 
 def _stripe(fragment: Fragment, number: int) -> Stripe:

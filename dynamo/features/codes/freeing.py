@@ -63,7 +63,6 @@ class Freeing(Task):
     the number of the last time that it was added."""
 
     freed: int = attrs.field(default=0, init=False)
-    waits_for: str = attrs.field(default="", init=False)
     _added: int = attrs.field(default=0, init=False)
     _unneeded: set[bytes] = attrs.field(factory=set, init=False)
     """Deleted buckets of which no member has a record."""
@@ -79,6 +78,10 @@ class Freeing(Task):
     def progress(self) -> tuple[int, int]:
         """Return the number of contents that were freed, and of those that wait."""
         return self.freed, len(self.doubted)
+
+    def why_waiting(self) -> str:
+        """Return why no fragments can be freed now, as a clause, or ""."""
+        return self.rounds.why_waiting(self.rounds.names())
 
     # The first owner.
 
@@ -100,11 +103,9 @@ class Freeing(Task):
 
     async def step(self) -> bool:
         self.idle_s = LOOK_S if self.plans.watched else REST_S
-        self.waits_for = ""
         try:
             return await self._free_buckets() or await self._free_contents()
-        except DynamoError as error:
-            self.waits_for = str(error)
+        except DynamoError:
             return False
 
     def _leads(self, bucket_id: bytes, key: bytes) -> bool:

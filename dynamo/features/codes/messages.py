@@ -158,6 +158,15 @@ class ComputeChunk(PeerRequest, frozen=True, tag=108):
     """The length of the chunk, unless it is parity."""
 
 
+class FragmentsLost(PeerRequest, frozen=True, tag=109):
+    """Tell the peer that the sender has lost fragments of a bucket, of unknown keys."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    bucket_id: bytes
+
+
 class KeepReply(PeerReply, frozen=True, tag=100):
     """The reply to `KeepFragments`."""
 
@@ -204,7 +213,7 @@ class FoundReply(PeerReply, frozen=True, tag=101):
 
 
 class YesReply(PeerReply, frozen=True, tag=102):
-    """The reply to `NameFragments`, which has no answers, and to `BucketsFreed`."""
+    """The reply to `BucketsFreed`. To `NameFragments` and `FragmentsLost` it has no answers."""
 
     yes: tuple[bool, ...] = ()
 
@@ -271,6 +280,7 @@ MESSAGES = (
     ReadCoding,
     ListFragments,
     ComputeChunk,
+    FragmentsLost,
     KeepReply,
     FoundReply,
     YesReply,

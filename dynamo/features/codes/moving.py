@@ -2,7 +2,7 @@
 
 - A fragment that is not this member's own is freed when all holders have theirs. That is how
   fragments move after a join, a leave or a change of the code.
-- A chunk that a fragment has lost is computed again.
+- A chunk that a fragment has lost is computed again. For a corrupt row, all owners ask anew.
 - The first owner of the key hears of each fragment, and has it freed if its file is gone.
 """
 
@@ -14,10 +14,10 @@ from itertools import islice
 import attrs
 
 from dynamo.errors import DynamoError, StorageFault
-from dynamo.features.codes.asking import CHUNKS_AT_ONCE, Verdict, wait_for
+from dynamo.features.codes.asking import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
 from dynamo.features.codes.building import Build, Builder
-from dynamo.features.codes.messages import CodedFile, Content, NameFragments
-from dynamo.features.codes.reading import FragmentReader
+from dynamo.features.codes.messages import CodedFile, Content, FragmentsLost, NameFragments
+from dynamo.features.codes.reading import FileLost, FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.walking import BATCH, Walk, Walker, worst
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -48,7 +48,7 @@ class _Kept:
     """The stripes whose chunks are missing or damaged."""
 
     is_counted: bool = True
-    """False if the count of a chunk is lost."""
+    """False if the count of a chunk is lost, or the whole row."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -75,8 +75,16 @@ class FragmentMoving(Walker):
             if len(self._lost) >= LOST_MAX:
                 del self._lost[next(iter(self._lost))]
             self._lost[digest] = None
-            for walk in self.walks.values():  # No index leads from a chunk to its fragment.
-                walk.due = 0.0
+            for bucket_id in self.walks:  # No index leads from a chunk to its fragment.
+                self.walk_again(bucket_id)
+
+    def broken(self, bucket_id: bytes) -> set[bytes]:
+        """Return the keys whose fragment here lacks a chunk that nobody can make up for.
+
+        The first tries do not count: the file may have been deleted, and its purge be under way.
+        """
+        lasting = (v for item, (n, v) in self.troubles.items() if item[0] == bucket_id and n > 3)
+        return {verdict.key for verdict in lasting if verdict.key}
 
     def why_staying(self) -> str:
         for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
@@ -107,12 +115,15 @@ class FragmentMoving(Walker):
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         found, left = await self.plans.records.preloader.call(partial(self._read, keys))
-        if damaged := [each for each in found if each.fragment is None or not each.is_counted]:
+        corrupt = [each.row for each in found if each.fragment is None]
+        why = await self._report_loss(plan) if corrupt else ""
+        if damaged := [each for each in found if not (each.is_counted or why)]:
             await self.plans.records.submit(partial(_repair_rows, damaged), frees_space=True)
         rows = {each.row: each.fragment for each in found if each.fragment is not None}
         me = self.plans.view.name
         surplus = {r: f for r, f in rows.items() if not plan.is_own(me, f.key, f.k, f.index)}
         results = [dict.fromkeys(left, Verdict("later")), await self._hand_over(plan, surplus)]
+        results.append(dict.fromkeys(corrupt if why else (), Verdict("failed", why)))
         lacking = {each.row: each.lacking for each in found if each.lacking}
         own = [row for row in lacking if row not in surplus]
         results.append({row: await self._mend(plan, rows[row], lacking[row]) for row in own})
@@ -135,7 +146,7 @@ class FragmentMoving(Walker):
         for at, row in enumerate(rows):
             fragment = fragment_rows.read_sound_row(view, row)
             if fragment is None:
-                found += [_Kept(row, None, [])] * fragment_rows.has_row(view, row)
+                found += [_Kept(row, None, [], False)] * fragment_rows.has_row(view, row)
                 continue
             chunks += len(fragment.chunks)
             if found and chunks > CHUNKS_AT_ONCE:
@@ -171,20 +182,42 @@ class FragmentMoving(Walker):
             await plans.records.submit(partial(_delete_rows, freed), frees_space=True)
         return verdicts
 
+    async def _report_loss(self, plan: CodePlan) -> str:
+        """Have all owners ask for their fragments again. Return why that has failed, or "".
+
+        A corrupt row does not tell its key. Members that are away ask when they are back.
+        """
+        view, op = self.plans.view, FragmentsLost(plan.bucket_id)
+        names = filter(view.is_healthy, self.plans.everybody())
+        try:
+            await all_results(view.replica(name).call(op) for name in names)
+        except DynamoError as error:
+            return str(error)
+        return ""
+
     async def _mend(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
-        """Compute some chunks that a fragment lacks."""
+        """Compute some chunks that a fragment lacks. One that is lost for good stops no other."""
         records, own = self.plans.records, fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
-        for number in lacking[:MENDED_AT_ONCE]:
+        mended = lost = 0
+        for number in lacking:
+            if MENDED_AT_ONCE in (mended, lost):
+                break
             await self.give_way()
             try:
                 made = await self.builder.stripes.make(reader, fragment, number)
                 await records.chunks.write(own[number], made.data)
+            except FileLost:
+                lost += 1
             except StorageFault as error:
                 return Verdict("failed", str(error))
-            self._lost.pop(own[number], None)
-            records.free([own[number]])  # It goes only if the fragment was purged meanwhile.
-        return Verdict("later" if len(lacking) > MENDED_AT_ONCE else "kept")
+            else:
+                mended += 1
+                self._lost.pop(own[number], None)
+                records.free([own[number]])  # It goes only if the fragment was purged meanwhile.
+        if mended == MENDED_AT_ONCE:
+            return Verdict("later")
+        return Verdict("lost", TOO_FEW, key=fragment.key) if lost else Verdict("kept")
 
     async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
         """Tell the first owners of these fragments. Return a verdict where that has failed."""

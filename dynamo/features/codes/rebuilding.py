@@ -9,9 +9,9 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.codes.asking import Verdict
-from dynamo.features.codes.messages import CodedFile
+from dynamo.features.codes.messages import CodedFile, FragmentsLost, YesReply
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.features.codes.walking import Item, Walk, Walker, read_page, read_versions, worst
+from dynamo.features.codes.walking import Walk, Walker, read_page, read_versions, worst
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
 
@@ -30,19 +30,28 @@ class Rebuilding(Walker):
         elif (plan.bucket_id, key) in self.troubles:
             self.add((plan.bucket_id, key))  # A lost file may have been deleted.
 
-    def lost(self) -> list[Item]:
+    def lost(self, bucket_id: bytes) -> set[bytes]:
         """Return the keys of which too few fragments are left on all members together."""
-        return [item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost"]
+        lost = (item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost")
+        return {key for bucket, key in lost if bucket == bucket_id}
+
+    def take_report(self, op: FragmentsLost) -> YesReply:
+        """Ask about all coded versions of a bucket again, because a holder has lost some."""
+        self.walk_again(op.bucket_id)
+        return YesReply()
 
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True unless the holders that are up have all fragments that can be had."""
         walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
         if walk is None or walk.plan.terms != plan.terms or self._members != self._healthy():
             return True
-        items = {*self.agenda.due, *((bucket_id, k) for k in self._at_work.get(bucket_id, ()))}
         is_due = walk.cursor is not None or walk.is_overflown or walk.due <= self.clock.seconds()
-        is_due = is_due or any(map(self.plans.view.is_healthy, walk.awaited))
-        return is_due or any(item[0] == bucket_id for item in items.difference(self.lost()))
+        if is_due or any(map(self.plans.view.is_healthy, walk.awaited)):
+            return True
+        lost = self.lost(bucket_id)
+        given_up = sum((bucket_id, key) in self.agenda.due for key in lost)
+        is_at_work = not lost.issuperset(self._at_work.get(bucket_id, ()))
+        return is_at_work or self.agenda.counts[bucket_id] > given_up
 
     def is_restoring(self) -> bool:
         return self.is_busy()

@@ -56,10 +56,12 @@ class Codes:
         self.freeing = Freeing(plans, background.purge_rounds, replica.tombstone_responder)
         self.holder = Holder(plans, self.builder, self.moving, replica.admission)
         self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
-        self.status = CodeStatus(plans, self.coding, self.rebuilding, self.moving, self.holder)
+        self.status = CodeStatus(
+            plans, self.coding, self.rebuilding, self.moving, self.freeing, self.holder
+        )
         self.forecasts = Forecasts(self.status, kernel.env.in_thread)
 
-        replica.local.handlers.update(self._handlers(Finder(plans.view, records)))
+        replica.local.handlers.update(self._handlers(Finder(plans.view, records, self.moving)))
         records.hooks.append(self)
         downloads.is_in_place = self.moving.is_through
         background.add(*self.tasks)
@@ -72,7 +74,8 @@ class Codes:
         return {
             messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
-            messages.FindChunks: finder.find,
+            messages.FragmentsLost: self.rebuilding.take_report,
+            messages.FindChunks: lambda op: Deferred.fromCoroutine(finder.find(op)),
             messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
             messages.FragmentCheck: self.freeing.check,
             messages.FragmentPurge: self.freeing.purge,

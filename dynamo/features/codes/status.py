@@ -9,6 +9,7 @@ from typing import TypeVar
 import attrs
 
 from dynamo.features.codes.coding import Coding
+from dynamo.features.codes.freeing import Freeing
 from dynamo.features.codes.holding import Holder
 from dynamo.features.codes.messages import (
     BucketCoding,
@@ -23,10 +24,10 @@ from dynamo.features.codes.rebuilding import Rebuilding
 from dynamo.features.codes.rules import problems
 from dynamo.features.codes.rules.forecast import fewest_spare
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.hosts import host_of, spoken_member
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.ops.cluster.survey import ask_members
 from dynamo.ops.problems.rules.snapshot import Problem
 
 PATIENCE_S = 2.0
@@ -63,6 +64,7 @@ class CodeStatus:
     coding: Coding
     rebuilding: Rebuilding
     moving: FragmentMoving
+    freeing: Freeing
     holder: Holder
     _spare: dict[object, int] = attrs.field(factory=dict)
     """Results of `fewest_spare`, which looks at all partitions."""
@@ -121,20 +123,20 @@ class CodeStatus:
         return await self._ask(near, ListFragments(plan.bucket_id, key), FragmentsReply)
 
     async def _ask(self, names: Iterable[str], op: PeerRequest, kind: type[R]) -> dict[str, R]:
-        view, poll = self.plans.view, Poll[str, PeerReply](self.coding.clock)
-        for name in filter(view.is_healthy, names):
-            poll.ask(name, view.replica(name).call(op))
-        await poll.wait(PATIENCE_S)
-        return {name: reply for name, reply in poll.answers.items() if isinstance(reply, kind)}
+        view = self.plans.view
+        asked = filter(view.is_healthy, names)
+        return (await ask_members(view, self.coding.clock, asked, op, kind, PATIENCE_S))[0]
 
     def problems(self) -> Iterator[Problem]:
         """Yield the problems that this member knows of."""
-        view, lost = self.plans.view, self.rebuilding.lost()
+        view = self.plans.view
         if (spare := self.holder.fewest_spare()) is not None:
             yield problems.rebuilding(spoken_member(view.name), spare)
+        if self.freeing.doubted and (why := self.freeing.why_waiting()):
+            yield problems.freeing_waits(host_of(view.name), why)
         for plan in filter(None, map(self.plans.of, self.coding.totals)):
             name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
-            if keys := [key for bucket_id, key in lost if bucket_id == plan.bucket_id]:
+            if keys := self.rebuilding.lost(plan.bucket_id) | self.moving.broken(plan.bucket_id):
                 files = {key.partition(b"\0")[0].decode(errors="replace") for key in keys}
                 yield problems.files_lost(name, list(files))
             if total["coded"] > 0 and plan.k > 1:

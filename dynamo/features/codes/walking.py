@@ -8,6 +8,7 @@ finds, or a commit brings in between, waits on an `Agenda`.
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections import Counter
 from heapq import heapify, heappop, heappush
 from itertools import count, islice
 from math import inf
@@ -33,6 +34,9 @@ OVERFLOW_S = 60.0
 LOOK_S, REST_S = 1.0, 3600.0
 """Seconds between two steps of an idle task, with and without a coded bucket."""
 
+RESTARTS_S = 5.0
+"""Seconds between two looks for members that have restarted without being missed."""
+
 RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
 """Seconds until a file is tried again: at first, after many failures, and if it is lost."""
 
@@ -55,17 +59,28 @@ class Agenda:
     """Items, each with the time from which it is due."""
 
     due: dict[Item, float] = attrs.field(factory=dict)
+    counts: Counter[bytes] = attrs.field(factory=Counter)
+    """The number of items of each bucket."""
+
     _heap: list[tuple[float, int, Item]] = attrs.field(factory=list)
     _numbers: count[int] = attrs.field(factory=count)
 
     def add(self, item: Item, due: float) -> None:
         """Add an item, or let it be due earlier."""
         if due < self.due.get(item, inf):
+            self.counts[item[0]] += item not in self.due
             self.due[item] = due
             heappush(self._heap, (due, next(self._numbers), item))
         if len(self._heap) > 2 * len(self.due) + BATCH:
             self._heap = [each for each in self._heap if self.due.get(each[2]) == each[0]]
             heapify(self._heap)
+
+    def discard(self, item: Item) -> None:
+        """Remove an item, if it is there."""
+        if self.due.pop(item, None) is not None:
+            self.counts[item[0]] -= 1
+            if not self.counts[item[0]]:
+                del self.counts[item[0]]
 
     def first(self, now: float) -> Item | None:
         """Return the item that has been due longest, or None."""
@@ -79,7 +94,7 @@ class Agenda:
         for _ in range(BATCH):
             if (item := self.first(now)) is None:
                 break
-            del self.due[item]
+            self.discard(item)
             taken.setdefault(item[0], []).append(item[1])
         return taken
 
@@ -149,6 +164,12 @@ class Walker(Task):
         walk.is_overflown, walk.why, walk.awaited = False, "", set()
         self._walking[walk.plan.bucket_id] = walk
 
+    def walk_again(self, bucket_id: bytes) -> None:
+        """Have a bucket walked from its beginning, as soon as a walk in progress has ended."""
+        if (walk := self.walks.get(bucket_id)) is not None:
+            walk.due = 0.0
+            self.wake()
+
     def members_changed(self, walk: Walk) -> None:
         """Have a bucket walked again, because a member may have come back or lost its disk."""
         walk.due = 0.0
@@ -191,7 +212,7 @@ class Walker(Task):
         walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
         if walk is None or walk.plan.terms != plan.terms or walk.cursor is not None:
             return False
-        is_left = bucket_id in self._at_work or any(i[0] == bucket_id for i in self.agenda.due)
+        is_left = bucket_id in self._at_work or bucket_id in self.agenda.counts
         return not (is_left or walk.is_overflown or walk.why or walk.due <= self.clock.seconds())
 
     def is_busy(self) -> bool:
@@ -225,7 +246,7 @@ class Walker(Task):
                     self.begin_walk(walk := Walk(plan))
                 self.walks[plan.bucket_id] = walk
             self._walking = {i: walk for i, walk in self._walking.items() if i in self.walks}
-        if now >= self._looked[0] + LOOK_S / 2 or view.revision != self._looked[1]:
+        if now >= self._looked[0] + RESTARTS_S or view.revision != self._looked[1]:
             self._looked = now, view.revision
             members = self._healthy()
             for walk in self.walks.values():

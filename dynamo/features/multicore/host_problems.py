@@ -42,6 +42,9 @@ OF_ANY_PROCESS = frozenset(
         "hints_stay",
         "many_versions",
         "tombstones_wait",
+        "fragments_missing",
+        "coding_waits",
+        "freeing_waits",
         "processes_unused",
         "disks_unequal",
     )

@@ -26,7 +26,9 @@ OWN_PROBLEMS = frozenset(
 )
 """Problems of a node that it reports to the others, because they cannot find them."""
 
-TOLD_OTHERWISE = frozenset(("node_away", "copies_missing", "joining", "leaving", "tombstones_wait"))
+TOLD_OTHERWISE = frozenset(
+    ("node_away", "copies_missing", "joining", "leaving", "tombstones_wait", "freeing_waits")
+)
 """Problems that only the log has. Another notice tells of the same, or they harm nobody."""
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.errors import MissingChunks
 from dynamo.features.codes import building, finding, holding, walking
-from dynamo.features.codes.messages import FindChunks
+from dynamo.features.codes.messages import ComputeChunk, FindChunks
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.storage.records import actor_epochs, chunk_references
@@ -185,6 +185,22 @@ def test_two_empty_disks_get_their_fragments_back() -> None:
     assert not problems(cluster)
 
 
+def test_an_empty_disk_gets_only_its_own_bytes() -> None:
+    """The other holders compute them, so its link is not the limit."""
+    cluster = CodedCluster()
+    cluster.store()
+    name = cluster.holders()[1]
+    cluster.replace_disks(name)
+    cluster.sent.clear()
+    cluster.work()
+    asked = [(here, there) for here, there, op in cluster.sent if isinstance(op, ComputeChunk)]
+    assert [here for here, _ in asked] == [name] * 3
+    assert (cluster.stored_bytes(), cluster.nodes[name].codes.builder.readers.computed) == (
+        STORED,
+        0,
+    )
+
+
 def test_a_file_with_too_few_fragments_is_named_and_never_misread() -> None:
     cluster = CodedCluster()
     cluster.store()
@@ -216,7 +232,7 @@ def test_a_corrupt_row_is_made_again_and_a_recount_keeps_the_chunks() -> None:
     name, before = cluster.holders()[4], cluster.placed()
     table = cluster.nodes[name].engine.tables["fragments"]
     table.set(table.keys[0], table.values[table.keys[0]][:-1])
-    cluster.pass_time(walking.WALK_S)
+    assert cluster.read_without(cluster.holders()[:1]) == [BODY]
     cluster.work()
     assert cluster.placed() == before
     node = cluster.restart(name)

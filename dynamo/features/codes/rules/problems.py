@@ -41,7 +41,7 @@ def files_lost(bucket: str, keys: Sequence[str]) -> Problem:
     says += f"{bucket!r}, such as {named}."
     do = (
         Remedy("If a disk that was taken out can still be read, put it back."),
-        Remedy("Otherwise store these files again from a backup."),
+        Remedy("Otherwise store these files again from a backup, or delete them."),
     )
     return Problem("files_lost", "bad", bucket, says, "These files cannot be read.", do)
 
@@ -53,6 +53,12 @@ def coding_waits(bucket: str, size: int, why: str) -> Problem:
     )
     means = "These files are safe, but take the room of full copies."
     return Problem("coding_waits", "note", bucket, says, means)
+
+
+def freeing_waits(node: str, why: str) -> Problem:
+    """Return the problem of deleted and replaced files whose fragments cannot go now."""
+    says = f"Deleted and replaced files that were coded still take their room: {why}."
+    return Problem("freeing_waits", "note", node, says, "It is freed by itself afterwards.")
 
 
 def _means(spare: int) -> str:
