@@ -18,8 +18,9 @@ members with an earlier version come without TLS and must be signed
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from operator import attrgetter, methodcaller
 
 from twisted.internet.defer import Deferred
 
@@ -51,7 +52,7 @@ from dynamo.kernel.wire.chunk_batches import (
 )
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryLease
@@ -60,6 +61,7 @@ from dynamo.runtime.outcomes import all_results
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 BYTES = [(b"Content-Type", b"application/octet-stream")]
 _RANGE = re.compile(rb"(\d{1,9})-(\d{1,9})")
+_IS_FOREGROUND, _HAS_CLIENT = attrgetter("is_foreground"), methodcaller("has_client")
 
 
 class PeerApi:
@@ -80,8 +82,16 @@ class PeerApi:
         self._requests, self._fences = messages.requests, fences
 
     @app.route("/peer/ops", methods=["POST"])
-    async def ops(self, request: Request) -> Answer:
-        body = await self._read(request, BATCH_BYTES_MAX, "batch")
+    def ops(self, request: Request) -> Answer | Deferred[Answer]:
+        # Most batches have arrived already and are answered at once, so they need no coroutine.
+        if type(request.body) is BufferedBody:
+            body = request.body.data
+            return self._run_batch(body if self._allowed(request, body) else None, request)
+        read = Deferred.fromCoroutine(self._read(request, BATCH_BYTES_MAX, "batch"))
+        return read.addCallback(self._run_batch, request)
+
+    def _run_batch(self, body: bytes | None, request: Request) -> Answer | Deferred[Answer]:
+        """Answer a batch. `body` is None if its signature is missing or wrong."""
         if body is None:
             return self._stranger()
         try:
@@ -90,15 +100,17 @@ class PeerApi:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
             self._me.note_origin(origin)
-        kinds = {type(op) for op in ops}
-        has_client = any(op.has_client() for op in ops)
-        request.foreground = has_client and all(kind.is_foreground for kind in kinds)
-        why = self._why_not(origin, kinds)
-        if why:
-            refused = encode_error(NotReady(why))
-            return Answer(200, [], encode_batch([refused] * len(ops), self._me.origin()))
-        replies = fit_replies(await self._local.answer(ops))
-        return Answer(200, [], encode_batch(replies, self._me.origin()))
+        kinds = set(map(type, ops))
+        request.foreground = all(map(_IS_FOREGROUND, kinds)) and any(map(_HAS_CLIENT, ops))
+        if why := self._why_not(origin, kinds):
+            return self._with_replies([encode_error(NotReady(why))] * len(ops))
+        replies = self._local.answer(ops)
+        if isinstance(replies, Deferred):
+            return replies.addCallback(self._with_replies)
+        return self._with_replies(replies)
+
+    def _with_replies(self, replies: Sequence[PeerReply]) -> Answer:
+        return Answer(200, [], encode_batch(fit_replies(replies), self._me.origin()))
 
     @app.route("/peer/chunks/<name>", methods=["GET"])
     async def read_chunk(self, request: Request, name: str) -> Answer:

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
@@ -31,6 +31,9 @@ from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
+
+Replies = list[PeerReply] | Deferred[list[PeerReply]]
+"""One reply for each request of a batch, in its order. A Deferred if one is not there at once."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -70,8 +73,8 @@ class LocalReplica:
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         return maybeDeferred(self.handlers.get(type(op), _refuse), op)
 
-    def answer(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
-        """Answer a peer's batch. Fire with one reply for each request, in the same order.
+    def answer(self, ops: Sequence[PeerRequest]) -> Replies:
+        """Answer a peer's batch.
 
         A request that fails gets an `ErrorReply`. All merges of the batch are written in one job,
         because most of a small write's cost can then be shared.
@@ -85,7 +88,8 @@ class LocalReplica:
             self._merge_together(merges).chainDeferred(done)
             return done
         merge_ids = set(map(id, merges))
-        others = self._answer_each([op for op in ops if id(op) not in merge_ids])
+        replies = self._answer_each([op for op in ops if id(op) not in merge_ids])
+        others = replies if isinstance(replies, Deferred) else succeed(replies)
 
         def in_order(both: list[list[PeerReply]]) -> list[PeerReply]:
             merged, answered = map(iter, both)
@@ -101,7 +105,7 @@ class LocalReplica:
         def merged(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
             return [self._merged(outcome, op) for op, outcome in zip(merges, outcomes, strict=True)]
 
-        def merge_each(_: Failure) -> Deferred[list[PeerReply]]:
+        def merge_each(_: Failure) -> Replies:
             # The common job failed, for example because the disk is full. Alone, some may succeed.
             return self._answer_each(merges)
 
@@ -110,21 +114,10 @@ class LocalReplica:
         )
         return stored.addCallbacks(merged, merge_each)
 
-    def _answer_each(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
-        """Answer the requests one by one. Fire with all replies in order when none is missing.
-
-        A failure becomes an `ErrorReply`.
-        """
+    def _answer_each(self, ops: Sequence[PeerRequest]) -> Replies:
+        """Answer the requests one by one. A failure becomes an `ErrorReply`."""
         replies: list[Any] = []
-        done: Deferred[list[PeerReply]] = Deferred()
         waiting: dict[int, Deferred[PeerReply]] = {}
-
-        def took(result: PeerReply | Failure, index: int) -> None:
-            replies[index] = _fault(result) if isinstance(result, Failure) else result
-            del waiting[index]
-            if not waiting and not done.called:
-                done.callback(replies)
-
         for index, op in enumerate(ops):
             try:
                 reply = self.handlers.get(type(op), _refuse)(op)
@@ -133,11 +126,7 @@ class LocalReplica:
             replies.append(reply)
             if not isinstance(reply, PeerReply):  # Most replies are there at once.
                 waiting[index] = reply
-        if not waiting:
-            done.callback(replies)
-        for index, reply in list(waiting.items()):
-            reply.addBoth(took, index)
-        return done
+        return _when_complete(replies, waiting) if waiting else replies
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._records.chunks.read(digest, start, stop).addErrback(self._unread, digest)
@@ -263,6 +252,23 @@ class LocalReplica:
         owned, held, targets = self._records.read_owned_and_held(op.bucket_id, op.key, whole=False)
         exchanged = self._tree_responder.last_compared(op.bucket_id, op.key)
         return peer_messages.InspectReply(owned, held, targets, exchanged)
+
+
+def _when_complete(
+    replies: list[PeerReply], waiting: dict[int, Deferred[PeerReply]]
+) -> Deferred[list[PeerReply]]:
+    """Fire with `replies` when those that are `waiting` have taken their places in it."""
+    done: Deferred[list[PeerReply]] = Deferred()
+
+    def took(result: PeerReply | Failure, index: int) -> None:
+        replies[index] = _fault(result) if isinstance(result, Failure) else result
+        del waiting[index]
+        if not waiting and not done.called:
+            done.callback(replies)
+
+    for index, reply in list(waiting.items()):
+        reply.addBoth(took, index)
+    return done
 
 
 def _refuse(op: PeerRequest) -> PeerReply:

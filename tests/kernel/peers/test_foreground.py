@@ -117,8 +117,8 @@ class SlowReplica:
     def __init__(self) -> None:
         self.held: Deferred[list[Any]] = Deferred()
 
-    async def answer(self, ops: list[Any]) -> list[Any]:
-        return await self.held
+    def answer(self, ops: list[Any]) -> Deferred[list[Any]]:
+        return self.held
 
 
 READ = peer_messages.Read(b"incarnat", b"k", True)
