@@ -41,6 +41,12 @@ SILENT_LOOKS = 10
 OPENING_LOOKS = 30
 """Looks after which a disk whose process has not started counts as away."""
 
+STILL_LOOKS = 5
+"""Looks after which a disk whose process stands still counts as hanging."""
+
+LANES_MIN = 24
+"""Lanes for clients, so that disks that are added get their part."""
+
 _FAULTS = {"disk_fails": "fails", "disk_hangs": SILENT.fault}
 """The fault of a disk for the problems that its own process finds."""
 
@@ -54,6 +60,8 @@ class DiskRoster(Roster):
 
     `seen` has the folders as they were at the start. `in_thread` runs calls in another thread.
     """
+
+    patience_s = 15.0  # Here the reason is most likely the disk, and its clients should move on.
 
     def __init__(
         self,
@@ -74,6 +82,8 @@ class DiskRoster(Roster):
         """For each folder whose look has not ended, the looks that have passed since."""
         self._opening: dict[int, int] = {}
         """The same for each process that has not started yet."""
+        self._still: dict[int, int] = {}
+        """The same for each process that stands still."""
         self._own_faults: dict[int, str] = {}
         """The fault that the process of each disk has found last."""
         self._running: set[int] = set()
@@ -90,6 +100,9 @@ class DiskRoster(Roster):
     def stop(self) -> None:
         if self._looks.running:
             self._looks.stop()
+
+    def count_lanes(self) -> int:
+        return max(LANES_MIN, 2 * len(self._listed.disks))
 
     def disks(self) -> tuple[HostDisk, ...]:
         return tuple(disk.with_fault(self._fault(disk)) for disk in self._listed.disks)
@@ -126,6 +139,7 @@ class DiskRoster(Roster):
         self._running = set(children)
         opening = (i for i, child in children.items() if child.has_begun and child.status is None)
         self._opening = {index: self._opening.get(index, 0) for index in opening}
+        self._still = {i: self._still.get(i, 0) for i, child in children.items() if child.is_still}
         for index, child in children.items():
             if child.status is not None:
                 why = child.status.why_not_ready
@@ -157,11 +171,14 @@ class DiskRoster(Roster):
             return ""  # It was listed a moment ago.
         if fault := find_fault(disk, self.node.name, self._seen.get(disk.folder)):
             return fault
+        if self._still.get(disk.index, 0) >= STILL_LOOKS:
+            return SILENT.fault
         is_slow = self._opening.get(disk.index, 0) >= OPENING_LOOKS
         return "takes long to open" if is_slow else self._own_faults.get(disk.index, "")
 
     def _look(self) -> None:
         self._opening = {index: looks + 1 for index, looks in self._opening.items()}
+        self._still = {index: looks + 1 for index, looks in self._still.items()}
         paths = {*map(str, self.node.disks), *(d.folder for d in self._listed.disks if d.folder)}
         self._seen = {folder: seen for folder, seen in self._seen.items() if folder in paths}
         for folder in sorted(paths):

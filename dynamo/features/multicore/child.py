@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -17,6 +17,9 @@ from twisted.python.failure import Failure
 import dynamo
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.log_relay import LogRelay
+
+STILL_LOOKS = 3
+"""Looks of the supervisor without an answer after which a process stands still."""
 
 
 @attrs.define(eq=False)
@@ -36,6 +39,9 @@ class Child(ProcessProtocol):
     end: str = ""
     """The end of the process, in words. It is "" while the process runs."""
 
+    is_closed: bool = False
+    """True if the process stops, and takes no new clients."""
+
     is_finished: bool = False
     """True if the process stops, and has answered its last client."""
 
@@ -50,8 +56,8 @@ class Child(ProcessProtocol):
     _decoder: supervisor_messages.Decoder = attrs.field(factory=supervisor_messages.Decoder)
     _process: Any = None
 
-    def spawn(self, reactor: Any) -> None:
-        """Start the process, with the code of this one. It waits for the order `Start`."""
+    def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
+        """Start the process with this code and these descriptors. It waits for `Start`."""
         code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = sys.path if code in sys.path else [code, *sys.path]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
@@ -59,7 +65,8 @@ class Child(ProcessProtocol):
         # Without the columns of its source code, each process needs less memory.
         python = [sys.executable, "-P", "-X", "no_debug_ranges"]
         words = [*python, "-m", "dynamo.process", str(os.getpid()), f"{self.index + 1}"]
-        pipes = {
+        pipes: dict[int, int | str] = {
+            **{handle: handle for handle in handles},
             supervisor_messages.ORDERS: "w",
             1: "r",
             supervisor_messages.LOG: "r",
@@ -68,10 +75,21 @@ class Child(ProcessProtocol):
         self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
 
     @property
+    def is_still(self) -> bool:
+        """True if the process answers no more, as when it waits for a page of its store."""
+        return self.silent_looks >= STILL_LOOKS
+
+    @property
     def is_serving(self) -> bool:
-        """True if the member has started, and does not stop."""
-        is_ending = self.is_finished or self.has_order(supervisor_messages.Retire())
-        return self.status is not None and not (is_ending or self.left or self.end)
+        """True if the member has started, and neither stops nor stands still."""
+        is_ending = self.is_closed or self.has_order(supervisor_messages.Retire())
+        return self.status is not None and not (is_ending or self.is_still or self.left or self.end)
+
+    @property
+    def has_lanes(self) -> bool:
+        """True if the process was told to take clients."""
+        order = self._orders.get(supervisor_messages.Listen)
+        return isinstance(order, supervisor_messages.Listen) and bool(order.lanes)
 
     @property
     def is_ready(self) -> bool:
@@ -104,17 +122,21 @@ class Child(ProcessProtocol):
         if childFD != supervisor_messages.REPORTS:
             self.relay.feed(self.index, data)
             return
-        self.silent_looks = 0
+        has_changed, self.silent_looks = self.is_still, 0
         for report in self._decoder.feed(data):
+            has_changed |= not isinstance(report, supervisor_messages.Pong)
             if isinstance(report, supervisor_messages.ProcessStatus):
                 self.status = report
             elif isinstance(report, supervisor_messages.CannotStart):
                 self.refusal = report.why
             elif isinstance(report, supervisor_messages.Left):
                 self.left = report
-            else:
+            elif isinstance(report, supervisor_messages.Closed):
+                self.is_closed = True
+            elif isinstance(report, supervisor_messages.Finished):
                 self.is_finished = True
-        self.on_change(self)
+        if has_changed:
+            self.on_change(self)
 
     def processEnded(self, reason: Failure) -> None:
         self.relay.feed(self.index, b"\n")

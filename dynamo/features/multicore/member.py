@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn, Protocol
 
 from twisted.internet.defer import Deferred
@@ -23,11 +24,11 @@ from dynamo.features.multicore.passing.link import link_address
 from dynamo.features.multicore.passing.owners import OwnerFinder
 from dynamo.features.multicore.passing.receiver import RequestReceiver
 from dynamo.features.multicore.passing.sender import RequestSender
-from dynamo.features.multicore.ports import listen_shared
+from dynamo.features.multicore.ports import listen_on_lanes
 from dynamo.features.multicore.supervisor_messages import Decoder, Start
 from dynamo.http.client_ports import ClientPorts
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import Layout, on_host
 from dynamo.kernel.storage.directory.identity import OutOfRing
@@ -93,7 +94,8 @@ class Member:
         self._is_stopping = self._is_retiring = False
         self._joining_in: int | None = None
         """The version of the last layout in which this member was joining."""
-        self._token = start.token
+        self._token, self._handles = start.token, start.lanes
+        self._sender: RequestSender | None = None
         self._receiver: RequestReceiver | None = None
 
     def start(self) -> None:
@@ -133,22 +135,37 @@ class Member:
         """Carry out an order of the supervisor."""
         if isinstance(order, supervisor_messages.LogFault):
             logging.note_relay_error(order.why)
+        elif isinstance(order, supervisor_messages.Ping):
+            _report(supervisor_messages.Pong())
         elif isinstance(order, supervisor_messages.Stop):
             self._may_stop.callback(None)
         elif isinstance(order, supervisor_messages.DiskNews):
             self._node.kernel.env.disks.listed = order.listed
+            self._steer_requests()
         elif isinstance(order, supervisor_messages.Retire):
             self._retire()
-        elif isinstance(order, supervisor_messages.Listen) and not self._is_stopping:
-            ports = self._node.client_ports
-            try:
-                if order.is_wanted:
-                    ports.open(listen_shared)
-                else:
-                    ports.close()
-            except CannotListenError as error:
-                refuse_start(str(error))
-            self._look()
+        elif isinstance(order, supervisor_messages.Listen):
+            self._listen(order.lanes)
+
+    def _listen(self, lanes: tuple[int, ...]) -> None:
+        if self._is_stopping or self._is_retiring:
+            return
+        ports = self._node.client_ports
+        ports.close()
+        try:
+            if lanes:
+                ports.open(partial(listen_on_lanes, self._handles, lanes))
+        except CannotListenError as error:
+            refuse_start(str(error))
+        self._look()
+        self._steer_requests()
+
+    def _steer_requests(self) -> None:
+        """Keep requests away from processes that may soon stand still."""
+        if self._sender is not None:
+            host, disks = self._config.node.host, self._node.kernel.env.disks.listed
+            self._sender.failing = {member_name(host, disk.index) for disk in disks if disk.fault}
+            self._sender.keeps_clients = self._node.client_ports.is_open
 
     def _ring_changed(self) -> None:
         layout, name = self._node.kernel.cluster.view.layout, self._config.node.name
@@ -188,9 +205,10 @@ class Member:
         finder = OwnerFinder(
             node.kernel.cluster.view, node.kernel.storage.buckets, config.replication.n
         )
-        sender = RequestSender(sites, s3 or None, finder, self._token, reactor)
+        self._sender = RequestSender(sites, s3 or None, finder, self._token, reactor)
+        self._steer_requests()
         for site in sites:
-            site.front = sender.serve
+            site.front = self._sender.serve
 
     def _find_in_ring(self, layout: Layout) -> frozenset[int]:
         names, host = layout.names(), self._config.node.host
@@ -239,6 +257,8 @@ class Member:
 
     async def _stop(self) -> None:
         await self._node.send_clients_away()
+        await self._node.client_ports.close()
+        _report(supervisor_messages.Closed())
         # The requests of the other processes may need this member's data until they are finished.
         await self._node.finish_clients()
         until = self._reactor.seconds() + self._config.limits.shutdown_grace

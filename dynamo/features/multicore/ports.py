@@ -1,10 +1,19 @@
-"""The ports of a host: those for clients, which its processes share, and their cluster ports."""
+"""The ports of a host: those for clients, which its processes share, and their cluster ports.
+
+The ports for clients have several *lanes*, each with one socket for each port. Linux spreads new
+connections over the lanes. The supervisor makes them, and each process inherits all. So a lane can
+go to another process at any time, with the connections that wait in it.
+"""
 
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
+import attrs
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.error import CannotListenError
 
 from dynamo.config import Address, Config
@@ -15,8 +24,43 @@ from dynamo.kernel.hosts import PROCESSES_MAX
 SPARE_PORTS = 4
 """Other cluster ports that a process tries if its own is in use."""
 
+Handles = Mapping[tuple[str, int], Sequence[int]]
+"""The descriptors of the lanes, for each port."""
 
-def claim(address: Address) -> socket.socket:
+
+class Lanes:
+    """The sockets of `count` lanes, which take no connections before a process listens."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+        self.handles: dict[tuple[str, int], list[int]] = {}
+        self._sockets: list[socket.socket] = []
+
+    def add_port(self, address: Address) -> None:
+        """Give each lane a socket for a port. Raise `OSError` if the port is in use."""
+        self._sockets.append(_claim(address))
+        handles = self.handles[address] = []
+        for _ in range(self.count):
+            self._sockets.append(made := _socket(address))
+            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            made.bind(address)
+            made.setblocking(False)
+            handles.append(made.fileno())
+
+    def shut(self) -> None:
+        """Refuse new connections, also if a process that hangs still has the sockets."""
+        for each in self._sockets:
+            with suppress(OSError):  # Nobody has listened.
+                each.shutdown(socket.SHUT_RD)
+
+    def close(self) -> None:
+        """Give up the ports."""
+        self.shut()
+        while self._sockets:
+            self._sockets.pop().close()
+
+
+def _claim(address: Address) -> socket.socket:
     """Return a socket that keeps a port for the processes of this host, and gets no connections.
 
     Any process of this user could join the port by `SO_REUSEPORT`. But a node first tries it
@@ -37,17 +81,37 @@ def claim(address: Address) -> socket.socket:
     return holder
 
 
-def listen_shared(reactor: Any, address: tuple[str, int], factory: Any, backlog: int) -> Any:
-    """Listen beside the other processes of the host. The system spreads the connections."""
+@attrs.define(eq=False)
+class LanePorts:
+    """The sockets of one port on which a process takes clients."""
+
+    ports: list[Any] = attrs.field(factory=list)
+
+    def stopListening(self) -> Deferred[Any]:
+        """Leave the next connections to whoever gets the lanes."""
+        return gatherResults([maybeDeferred(port.stopListening) for port in self.ports])
+
+
+def listen_on_lanes(
+    handles: Handles,
+    lanes: Iterable[int],
+    reactor: Any,
+    address: tuple[str, int],
+    factory: Any,
+    backlog: int,
+) -> LanePorts:
+    """Take the connections to a port that come by these lanes. Raise `CannotListenError`."""
+    made = LanePorts()
     try:
-        with _socket(address) as listener:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            listener.bind(address)
-            listener.listen(backlog)
-            listener.setblocking(False)
-            return reactor.adoptStreamPort(listener.fileno(), listener.family, factory)
+        for lane in lanes:
+            with socket.socket(fileno=socket.dup(handles[address][lane])) as listener:
+                listener.listen(backlog)
+                made.ports.append(
+                    reactor.adoptStreamPort(listener.fileno(), listener.family, factory)
+                )
     except OSError as error:
         raise CannotListenError(*address, error) from None
+    return made
 
 
 def _socket(address: tuple[str, int]) -> socket.socket:

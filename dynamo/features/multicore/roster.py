@@ -19,6 +19,9 @@ class Roster:
     A node with disks has a subclass (`dynamo.features.disks.roster`).
     """
 
+    patience_s = 60.0
+    """Seconds after which a process that stands still is killed."""
+
     def __init__(self, config: Config) -> None:
         self.node = config.node
         self.required = frozenset(range(self.node.processes))
@@ -34,6 +37,10 @@ class Roster:
 
     def stop(self) -> None:
         """Look at nothing more."""
+
+    def count_lanes(self) -> int:
+        """Return a number of lanes for clients that the processes can share evenly."""
+        return self.node.processes
 
     def disks(self) -> tuple[HostDisk, ...]:
         """Return the disks of the host, as all its processes should know them."""

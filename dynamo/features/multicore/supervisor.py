@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import secrets
 import signal
-import socket
 from collections.abc import Callable
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from twisted.application.service import Service
@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from dynamo import log as logging
 from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
-from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.child import STILL_LOOKS, Child
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
@@ -41,10 +41,9 @@ TOGETHER_S = 3.0
 """Seconds for which the ports stay closed at the start, unless all processes are ready. Otherwise
 the first clients would all connect to one process, and find the files of the others missing."""
 
-LOOK_S = 5.0
-SILENT_LOOKS = 12
-"""Looks without a report after which a process counts as hanging. The system would go on giving it
-a part of the clients. Looks are counted, not seconds, because the whole machine may have slept."""
+LOOK_S = 0.5
+"""Seconds between two looks at whether the processes answer. Silence is counted in looks, and not
+in seconds, because the whole machine may have slept."""
 
 STOP_S = 15.0
 """Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
@@ -70,7 +69,8 @@ class HostSupervisor(Service):
         """By index, how often in a row a process has ended."""
         self._held: set[int] = set()
         """The indexes of the processes that must not start now, for a pause or for good."""
-        self._claims: list[socket.socket] = []
+        self._lanes = ports.Lanes(roster.count_lanes())
+        self._looks = 0
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
@@ -87,7 +87,7 @@ class HostSupervisor(Service):
         listen = self._host.config.listen
         for address in filter(None, (listen.api, listen.s3, listen.admin)):
             try:
-                self._claims.append(ports.claim(address))
+                self._lanes.add_port(address)
             except OSError as error:
                 self._refuse(f"{address} cannot be opened ({error.strerror}).")
                 return
@@ -150,7 +150,7 @@ class HostSupervisor(Service):
         child = self._children[index] = Child(index, self._relay, self._changed)
         self._began[index] = self._reactor.seconds()
         try:
-            child.spawn(self._reactor)
+            child.spawn(self._reactor, chain(*self._lanes.handles.values()))
         except OSError as error:
             child.refusal, child.end = f"It gets no process ({error.strerror}).", "at once"
         self._changed(child)
@@ -169,6 +169,8 @@ class HostSupervisor(Service):
             if child.is_finished and (self.running or is_idle):
                 child.order(supervisor_messages.Stop())
         if not self.running:
+            if not any(child.has_lanes and child.is_serving for child in children):
+                self._lanes.shut()
             self._end_if_stopped()
             return
         self._roster.observe(self._children)
@@ -187,7 +189,7 @@ class HostSupervisor(Service):
                 own, is_private = self._roster.own_disk(index), logging.is_private()
                 child.order(
                     supervisor_messages.Start(
-                        self._host, index, is_private, self._token, disks, own
+                        self._host, index, is_private, self._token, disks, own, self._lanes.handles
                     )
                 )
         self._share_clients()
@@ -205,17 +207,15 @@ class HostSupervisor(Service):
             if sum(child.is_ready for child in entries) < len(self._roster.entries()):
                 return
             self._is_patience_over = True
-        listening = [
-            child for child in entries if child.has_order(supervisor_messages.Listen(True))
-        ]
+        listening = [child for child in entries if child.has_lanes]
         ready, spare = [child for child in entries if child.is_ready], self._roster.spare_entries()
         wanted = [c for c in ready if c.index not in spare] or ready or listening or entries[:1]
-        is_open = any(child.status is not None and child.status.is_listening for child in wanted)
-        for child in wanted:
-            child.order(supervisor_messages.Listen(True))
-        for child in listening if is_open else ():
-            if child not in wanted:
-                child.order(supervisor_messages.Listen(False))
+        for place, child in enumerate(wanted):
+            lanes = range(place, self._lanes.count, len(wanted))
+            child.order(supervisor_messages.Listen(tuple(lanes)))
+        for child in self._children.values() if wanted else ():
+            if child.has_lanes and child not in wanted:
+                child.order(supervisor_messages.Listen(()))
 
     def _end_patience(self) -> None:
         self._is_patience_over = True
@@ -309,14 +309,22 @@ class HostSupervisor(Service):
 
     def _look(self) -> None:
         self._later("look", LOOK_S, self._look)
-        for child in self._children.values():
+        self._looks += 1
+        for child in list(self._children.values()):
             if child.status is None:
                 continue  # It may have to rebuild a large store.
             child.order(supervisor_messages.LogFault(logging.write_error()))
+            if not child.silent_looks:
+                child.order(supervisor_messages.Ping(self._looks))
             child.silent_looks += 1
-            if child.silent_looks == SILENT_LOOKS:
-                text = "Process {number} has hung for {seconds:g} s, so it is killed."
-                log.error(text, number=child.index + 1, seconds=SILENT_LOOKS * LOOK_S)
+            if child.silent_looks == STILL_LOOKS:
+                self._steer()
+            elif child.silent_looks == round(self._roster.patience_s / LOOK_S):
+                log.error(
+                    "{process} has hung for {seconds:g} s, so it is killed.",
+                    process=self._roster.describe(child.index),
+                    seconds=self._roster.patience_s,
+                )
                 child.signal(signal.SIGKILL)
 
     def _kill_all(self) -> None:
@@ -333,8 +341,7 @@ class HostSupervisor(Service):
         if self._stopped is not None and not self._children:
             stopped, self._stopped = self._stopped, None
             self._cancel_timers()
-            for claim in self._claims:
-                claim.close()
+            self._lanes.close()
             if self._has_started:
                 log.info("{node} has stopped", node=self._node.name)
             stopped.callback(None)

@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 
 from dynamo.config.first_start import Preparation
+from dynamo.features.multicore.ports import Handles
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Problem
 
@@ -52,6 +53,9 @@ class Start:
 
     own_disk: OwnDisk | None = None
 
+    lanes: Handles = attrs.field(factory=dict)
+    """The sockets for clients that the process has inherited."""
+
 
 @attrs.frozen
 class DiskNews:
@@ -67,9 +71,16 @@ class Retire:
 
 @attrs.frozen
 class Listen:
-    """The order to open the ports for clients, or to close them."""
+    """The order to take the clients of these lanes (`ports`), and no others."""
 
-    is_wanted: bool
+    lanes: tuple[int, ...]
+
+
+@attrs.frozen
+class Ping:
+    """The order to send a `Pong`."""
+
+    number: int
 
 
 @attrs.frozen
@@ -117,12 +128,22 @@ class Left:
 
 
 @attrs.frozen
+class Pong:
+    """The process does not stand still."""
+
+
+@attrs.frozen
+class Closed:
+    """The process stops, and takes no new clients."""
+
+
+@attrs.frozen
 class Finished:
     """The process stops, and has answered its last client."""
 
 
-Order = Start | DiskNews | Retire | Listen | LogFault | Stop
-Report = ProcessStatus | CannotStart | Left | Finished
+Order = Start | DiskNews | Retire | Listen | Ping | LogFault | Stop
+Report = ProcessStatus | CannotStart | Left | Pong | Closed | Finished
 
 
 def encode(message: Order | Report) -> bytes:

@@ -30,6 +30,7 @@ class Host:
     def __init__(self, machine: Machine) -> None:
         self.folder, self._machine = machine.mount("a"), machine
         machine.mount("b")
+        self.still: tuple[int, ...] = ()
         self._clock: Any = Clock()
         self._clock.callFromThread = lambda call, *arguments: call(*arguments)
         config, found = machine.configure("a", "b"), machine.start("a", "b")
@@ -42,7 +43,9 @@ class Host:
         """Let some looks pass while the ring has these disks, and these have a process."""
         disks = tuple(HostDisk(index, 5, index) for index in ring)
         status = ProcessStatus(None, True, 7001, frozenset((0, *ring)), disks)
-        self.roster.observe({index: Mock(status=status) for index in (0, *running)})
+        self.roster.observe(
+            {i: Mock(status=status, is_still=i in self.still) for i in (0, *running)}
+        )
         self._clock.pump([1] * (SILENT_LOOKS + 2))
 
     def set_state(self, state: str) -> None:
@@ -88,6 +91,15 @@ def test_a_disk_that_hangs_is_named_and_takes_one_thread(
     assert host.roster.wanted() == {0, 2}
 
 
+def test_a_disk_whose_process_stands_still_is_named(host: Host) -> None:
+    host.still = (1,)
+    host.run()
+    assert host.faults() == {1: "does not answer", 2: ""}
+    host.still = ()
+    host.run()
+    assert host.faults() == {1: "", 2: ""}
+
+
 def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> None:
     host.set_state("leaves")
     host.run(running=(2,))
@@ -114,7 +126,7 @@ def test_a_lost_disk_is_listed_until_the_ring_is_rid_of_it(machine: Machine, hos
 def test_a_disk_that_answers_after_it_was_dropped_has_no_other_folder_emptied(
     machine: Machine, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Child, "spawn", lambda child, reactor: None)
+    monkeypatch.setattr(Child, "spawn", lambda child, reactor, handles: None)
     monkeypatch.setattr(Child, "order", lambda child, order: None)
     note_handed_over(Path(host.folder))
     hanging = list[tuple[Deferred[Any], Any]]()

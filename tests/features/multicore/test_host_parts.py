@@ -7,6 +7,7 @@ import json
 import os
 import socket
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -113,20 +114,30 @@ def test_a_claimed_port_takes_the_processes_of_its_host_and_no_other_node() -> N
     """It also refuses the others while no process listens."""
     api, cluster = free_ports(2)
     address = Address("127.0.0.1", api)
-    reactor = SimpleNamespace(
-        adoptStreamPort=lambda handle, family, _: socket.fromfd(handle, family, 1)
-    )
-    with closing(ports.claim(address)):
+    with closing(ports.Lanes(2)) as lanes:
+        lanes.add_port(address)
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(address)
         with pytest.raises(ConfigError, match="is in use by another process"):
             check_usable(host_config(2, cluster, api), "n.yaml")
         with pytest.raises(OSError, match=os.strerror(errno.EADDRINUSE)):
-            ports.claim(address)
-        listeners = [ports.listen_shared(reactor, address, None, 5) for _ in range(2)]
-        socket.create_connection(address).close()
-        for listener in listeners:
-            listener.close()
+            ports.Lanes(1).add_port(address)
+
+
+def test_connections_wait_in_a_lane_for_its_next_process_until_the_host_stops() -> None:
+    address = Address("127.0.0.1", *free_ports(1))
+    reactor = SimpleNamespace(
+        adoptStreamPort=lambda handle, family, _: socket.fromfd(handle, family, 1)
+    )
+    with closing(ports.Lanes(1)) as lanes:
+        lanes.add_port(address)
+        listen = partial(ports.listen_on_lanes, lanes.handles, [0], reactor, address, None, 5)
+        listen().ports[0].close()
+        with socket.create_connection(address), listen().ports[0] as second:
+            second.accept()[0].close()
+            lanes.shut()
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(address)
 
 
 def test_the_log_has_a_line_of_all_processes_once_and_each_error() -> None:

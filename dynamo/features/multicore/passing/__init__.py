@@ -6,4 +6,5 @@ So it passes the whole request on, like a load balancer that knows the ring, and
 the answer. Any process may answer any request, so a wrong choice only costs time.
 
 `owners` finds the process, `sender` passes the request over a `link`, and `receiver` serves it.
+With `tickets`, the sender can take back a change that the receiver has not begun.
 """

@@ -34,7 +34,7 @@ HURRIED_MIN = 4
 _BUFFER = memoryview(bytearray(256 * 1024))
 """All links read into this. To allocate so much for each read would cost more than the read."""
 
-_HANDLES_BYTES = socket.CMSG_SPACE(PASSED_MAX * array("i").itemsize)
+_HANDLES_BYTES = socket.CMSG_SPACE((PASSED_MAX + 1) * array("i").itemsize)
 _LOST_HANDLES = int(socket.MSG_CTRUNC)
 """The flag of a message whose descriptors are lost, because this process has too many files."""
 
@@ -61,11 +61,16 @@ class Pass(LinkMessage):
     """A time before which the client cannot have sent the request. All processes share a clock."""
 
     has_socket: bool
-    """True if the client's socket comes with this, so that the receiver can see if it has left."""
+    """True if the client's socket comes with this, so that the receiver can see if it has left.
+    That is so for changes, each of which also needs a ticket."""
+
+
+class Tickets(LinkMessage):
+    """The counter that comes with this has the tickets for the changes that follow (`tickets`)."""
 
 
 class Withdraw(LinkMessage):
-    """Nobody waits for the answer any more."""
+    """Nobody waits for the answer any more. `BreakOff` follows, as a sign of life."""
 
 
 class SendMore(LinkMessage):
@@ -96,7 +101,7 @@ class BreakOff(LinkMessage):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    list[Pass | Withdraw | SendMore | AnswerPiece | PassBack | BreakOff]
+    list[Pass | Tickets | Withdraw | SendMore | AnswerPiece | PassBack | BreakOff]
 ).decode
 
 

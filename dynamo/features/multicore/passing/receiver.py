@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from dynamo.features.multicore.passing import link as links
 from dynamo.features.multicore.passing.client_socket import ClientSocket
+from dynamo.features.multicore.passing.tickets import TicketCounter
 from dynamo.http.channel import report_request
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
@@ -147,6 +148,7 @@ class Origin:
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
+        self._tickets: TicketCounter | None = None
 
     def _receive(self, messages: list[links.LinkMessage]) -> None:
         for message in messages:
@@ -154,8 +156,17 @@ class Origin:
                 self._serve(message)
             elif type(message) is links.SendMore:
                 self._resume(message)
-            elif (request := self.requests.get(message.number)) is not None:
-                _cancel(request)
+            elif type(message) is links.Tickets:
+                self._close_tickets()
+                self._tickets = TicketCounter(self.link.handles.popleft())
+            else:
+                self.link.send(links.BreakOff(message.number))
+                if (request := self.requests.get(message.number)) is not None:
+                    _cancel(request)
+
+    def _close_tickets(self) -> None:
+        if self._tickets is not None:
+            self._tickets.close()
 
     def _resume(self, more: links.SendMore) -> None:
         handle = self.link.handles.popleft() if more.has_socket else None
@@ -167,6 +178,9 @@ class Origin:
     def _serve(self, passed: links.Pass) -> None:
         site = self._sites[passed.site]
         handle = self.link.handles.popleft() if passed.has_socket else None
+        if handle is not None and not (self._tickets and self._tickets.take()):
+            os.close(handle)  # The sender has taken the change back.
+            return
         channel: Any = PassedChannel(passed, site, self, handle)
         if site.closing:
             self.link.send(links.PassBack(passed.number))
@@ -179,6 +193,7 @@ class Origin:
             self.link.hurry()
 
     def _lost(self) -> None:
+        self._close_tickets()
         for request in list(self.requests.values()):
             _cancel(request)
 

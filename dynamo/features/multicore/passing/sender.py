@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import NotReady
 from dynamo.features.multicore.passing import link as links
 from dynamo.features.multicore.passing.owners import OwnerFinder
+from dynamo.features.multicore.passing.tickets import TicketCounter
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.request_head import SAFE_METHODS
@@ -53,6 +54,9 @@ class Passed:
 
     has_given_socket: bool = attrs.field(default=False, kw_only=True)
 
+    ticket: int = attrs.field(default=0, kw_only=True)
+    """The number of its ticket, or 0 if it may be served elsewhere, as a read may."""
+
 
 class Sibling:
     """Another process of this host, whose socket has the name `address`.
@@ -68,6 +72,8 @@ class Sibling:
         self._link: links.SiblingLink | None = None
         self._passed: dict[int, Passed] = {}
         self._numbers = 0
+        self._tickets: TicketCounter | None = None
+        self._last_ticket = 0
         self._is_watched = self._is_late = False
         self._next_try = 0.0
         self.down_since: float | None = None
@@ -115,6 +121,8 @@ class Sibling:
         number = self._numbers = self._numbers + 1
         now = self._reactor.seconds()
         handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
+        if handle is not None and self._tickets is None:
+            self._open_tickets(self._link)
         message = links.Pass(
             number,
             site,
@@ -127,13 +135,36 @@ class Sibling:
             handle is not None,
         )
         self._link.send(message, handle)
-        self._passed[number] = Passed(
-            request, number, now, *ways, has_given_socket=handle is not None
-        )
+        passed = self._passed[number] = Passed(request, number, now, *ways)
+        if handle is not None and self._tickets is not None:
+            self._tickets.add()
+            self._last_ticket += 1
+            passed.ticket, passed.has_given_socket = self._last_ticket, True
         request.running = Deferred(partial(self._withdraw, number))
         if not self._is_watched:
             self._is_watched = True
             self._reactor.callLater(LATE_S, self._look)
+
+    def _open_tickets(self, link: links.SiblingLink) -> None:
+        tickets = TicketCounter()
+        try:
+            link.send(links.Tickets(0), tickets.handle)
+        except OSError:
+            tickets.close()
+            raise
+        self._tickets = tickets
+
+    def _take_back_changes(self) -> list[Passed]:
+        """Return the changes that the process has not begun. Now it never will."""
+        tickets, self._tickets = self._tickets, None
+        if tickets is None:
+            return []
+        begun = self._last_ticket - tickets.take_all()
+        tickets.close()
+        taken = [passed for passed in self._passed.values() if passed.ticket > begun]
+        for passed in taken:
+            passed.ticket = 0
+        return taken
 
     def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
         if running is not None:
@@ -189,17 +220,19 @@ class Sibling:
         link.send(links.SendMore(passed.number, may_write))
 
     def _look(self) -> None:
-        """Take back the reads that are late. A change may still be made, so it has to wait.
+        """Take back the requests that are late, except for changes that have been begun.
 
-        If the process counts as dead, the client of a change gets an error.
+        If the process counts as dead, the client of such a change gets an error.
         """
         waiting = [each for each in self._passed.values() if not each.request.startedWriting]
         late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
-        self._is_late, self._is_watched = bool(late), bool(waiting)
+        self._is_late, self._is_watched = self._is_late or bool(late), bool(waiting)
         if waiting:
             self._reactor.callLater(LATE_S, self._look)
+        if any(passed.ticket for passed in late):
+            late = list(dict.fromkeys((*late, *self._take_back_changes())))
         for passed in late:
-            if passed.request.method in SAFE_METHODS:
+            if not passed.ticket:
                 self._withdraw(passed.number)
                 passed.request.running = None
                 passed.serve_here(passed.request)
@@ -210,14 +243,15 @@ class Sibling:
                 passed.request.answer_error(NotReady(STANDS_STILL))
 
     def _lost(self) -> None:
-        """Repeat the reads. Nobody knows if a change was made, so its connection is broken."""
+        """Repeat the requests, but break the connection of a change that may have been made."""
+        self._take_back_changes()
         self._link, self._is_late, self._next_try = None, False, self._reactor.seconds() + LOOK_S
         self._note_down()
         lost, self._passed = self._passed, {}
         for passed in lost.values():
             request = passed.request
             request.running = None
-            if request.method in SAFE_METHODS and not request.startedWriting:
+            if not (passed.ticket or request.startedWriting):
                 passed.again(request)
             else:
                 request.abort()
@@ -232,10 +266,16 @@ class RequestSender:
         self._sites, self._s3, self._finder = sites, s3, finder
         self._token, self._reactor = token, reactor
         self._siblings: dict[str, Sibling] = {}
+        self.failing: Container[str] = ()
+        """The processes whose disks have faults. They get no requests."""
+        self.keeps_clients = True
+        """False if each connection ends with its next answer, and so moves to another process."""
 
     def serve(self, request: Request) -> None:
         """Pass a request to the owner of its file, let it wait for the owner, or serve it here."""
         site, view = request.site, self._finder.view
+        if not self.keeps_clients:
+            request.channel.persistent = False
         is_s3 = site is self._s3
         found = self._finder.find(request.head, is_s3)
         needed: Sequence[str] = ()
@@ -246,7 +286,7 @@ class RequestSender:
                 needed = [member.name for member in view.ring.members if member.name != view.name]
         elif found[0] != view.name:
             owner, owners = found
-            if self._pass(request, self._sibling(owner)):
+            if owner not in self.failing and self._pass(request, self._sibling(owner)):
                 return
             if not any(view.is_healthy(name) for name in owners if name != owner):
                 needed = (owner,)
