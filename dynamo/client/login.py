@@ -44,6 +44,7 @@ _FOR_ADMIN = (
     "secret",
     "token",
     "backup",
+    "disks",
 )
 """Words after `/v1/` in the paths for which a node wants the admin token."""
 

@@ -66,6 +66,11 @@ class Preparation:
     configured_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
     """The secrets as the settings have them. A rotation leaves them behind."""
 
+    @property
+    def host_directory(self) -> Path:
+        """The data directory of the host's first process. It has what belongs to the whole host."""
+        return (self.folder or self.config.node).data_dir
+
     def refresh(self) -> Preparation:
         """Return the preparation with the secrets that the cluster has changed to since.
 

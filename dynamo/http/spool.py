@@ -74,7 +74,7 @@ class Spool:
         slot = Slot(self._free.pop(), self._random_bytes(KEY_BYTES))
         try:
             if self._file is None:
-                self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
+                await self._open()
             await self._run(slot, lambda file: _write(file, slot, pieces, self._spare))
         except BaseException as error:
             self.free(slot)
@@ -82,6 +82,13 @@ class Spool:
                 return None
             raise
         return slot
+
+    async def _open(self) -> None:
+        file = await self._in_thread(lambda: tempfile.TemporaryFile(dir=self._folder))  # noqa: SIM115
+        if self._file is None:
+            self._file = file
+        else:  # Another upload was faster.
+            self._in_thread(file.close).addErrback(lambda _: None)
 
     async def read(self, slot: Slot) -> bytes:
         """Return the bytes of a slot. Raise `Overloaded` if the disk has lost them."""

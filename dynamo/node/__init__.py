@@ -73,7 +73,7 @@ def makeNode(
         pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
         processor_times=partial(read_processor_times, find_limited_groups()),
-        audit_folder=DiskFolder(preparation.config.node.data_dir / "audit"),
+        audit_folder=DiskFolder(preparation.host_directory / "audit"),
     )
     return Node(preparation, env)
 

@@ -135,9 +135,7 @@ class Features:
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
-        # The secrets lie in the data directory of the host's first process.
-        data_dir = (preparation.folder or config.node).data_dir
-        self.disks = DiskService(kernel, data_dir, self.codes.forecasts)
+        self.disks = DiskService(kernel, preparation.host_directory, self.codes.forecasts)
         self.access = AccessControl(kernel, preparation, sealing)
         self.bootstrap = Bootstrap(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor

@@ -49,10 +49,12 @@ def test_a_new_key_is_printed_as_json_with_its_rights(store: ScriptedNode) -> No
     assert json.loads(result.stdout) == {**after, "secret": "s3cret"}
 
 
-def test_no_second_key_gets_the_name_of_another(store: ScriptedNode) -> None:
+def test_a_second_key_of_a_name_is_made_with_a_warning(store: ScriptedNode) -> None:
     store.prepare("GET /v1/keys", Reply(200, {"keys": [key("backup", "DK1")]}))
+    store.prepare("POST /v1/keys", Reply(201, MADE))
     result = run_command("key", "make", "backup", url=store.url)
-    assert ("dynamo key rotate" in result.stderr, store.requests("POST")) == (True, [])
+    assert (result.exit_code, len(result.stdout.splitlines())) == (0, 1)
+    assert "The name backup is also that of DK1" in result.stderr
 
 
 def test_a_rotation_takes_a_secret_from_the_input_and_renews_the_login(store: ScriptedNode) -> None:

@@ -120,6 +120,8 @@ def test_an_upload_can_end_while_its_bytes_are_written(tmp_path: Path, has_left:
 
     uploads = Uploads(tmp_path, later)
     uploads.pause()
+    for _ in uploads.clients:  # Each of them opens a file first.
+        waiting.pop(0).callback(None)
     if has_left:
         for client in uploads.clients:
             client.vanish()

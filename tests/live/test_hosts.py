@@ -6,7 +6,6 @@ import contextlib
 import itertools
 import os
 import re
-import select
 import shutil
 import signal
 import socket
@@ -266,35 +265,26 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
 
 @pytest.mark.long
 @pytest_twisted.ensureDeferred
-async def test_a_write_that_a_frozen_process_has_got_is_refused_and_dropped(tmp_path: Path) -> None:
-    """The client need not wait until the supervisor kills the process."""
+async def test_new_clients_are_served_once_while_a_process_stands_still(tmp_path: Path) -> None:
+    """Some connections wait in its lane, and some writes have been passed to it."""
     async with running(Cluster(tmp_path, settings={"node": {"processes": 2}})) as cluster:
-        # Of so many, some reach process 1 with a file of process 2.
-        clients = [
-            HTTPConnection(cluster["n1"].url.removeprefix("http://"), timeout=25) for _ in range(60)
-        ]
-        for client in clients:
-            client.request("GET", "/healthz")
-            client.getresponse().read()
+        address, paths = cluster["n1"].url.removeprefix("http://"), "/v1/buckets/b/objects/{}"
+        clients = [HTTPConnection(address, timeout=25) for _ in range(40)]
         frozen = children(cluster["n1"])[2]
         os.kill(frozen, signal.SIGSTOP)
         try:
             for number, client in enumerate(clients):
-                client.request("PUT", f"/v1/buckets/b/objects/{number}", b"x")
-            refused = None
-            waiting = {client.sock: number for number, client in enumerate(clients)}
-            while refused is None:
-                ready, _, _ = select.select(waiting, [], [], 25)
-                assert ready, "no write that was passed on has got an answer"
-                number = waiting.pop(ready[0])
-                if b"stands still" in clients[number].getresponse().read():
-                    refused = number
+                client.request("PUT", paths.format(number), b"x")
+            assert {client.getresponse().status for client in clients} == {200}
         finally:
             for client in clients:
                 client.close()
-            os.kill(frozen, signal.SIGCONT)
+        for number in range(40):
+            assert (await cluster.ask("n2", "DELETE", paths.format(number))).status == 204
+        os.kill(frozen, signal.SIGCONT)
         await cluster.together()
-        assert (await cluster.ask("n1", "GET", f"/v1/buckets/b/objects/{refused}")).status == 404
+        for number in range(40):
+            assert (await cluster.ask("n1", "GET", paths.format(number))).status == 404
 
 
 @pytest.mark.long

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from dynamo.client.login import Login
 from dynamo.http.description import UNDESCRIBED, description_of
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES
 from tests.support.cluster import API_PORT
@@ -40,6 +41,16 @@ def operations(document: Any) -> dict[tuple[str, str], Any]:
         for path, methods in document["paths"].items()
         for method, operation in methods.items()
     }
+
+
+def test_the_command_sends_the_admin_token_first_where_no_key_will_do(document: Any) -> None:
+    login = Login("", "key", "token")
+    assert [
+        path
+        for (_, path), operation in operations(document).items()
+        if operation.get("security") == [{"adminToken": []}]
+        and login.credentials("http://localhost", path)[0] != "token"
+    ] == []
 
 
 def test_each_route_is_in_the_document(document: Any) -> None:

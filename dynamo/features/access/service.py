@@ -34,7 +34,12 @@ class AccessControl:
         """True if clients of this node need an access key."""
         self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessSetup(
-            preparation, self.keys, view, kernel.env.reactor, self.asks_for_keys
+            preparation,
+            self.keys,
+            view,
+            kernel.env.reactor,
+            self.asks_for_keys,
+            kernel.env.in_thread,
         )
         self.security = CredentialSchemes(is_open=not self.asks_for_keys)
         credentials = Credentials(

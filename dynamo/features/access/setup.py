@@ -14,6 +14,7 @@ The log shows these secrets only if nobody else can read it. Otherwise it names 
 
 from __future__ import annotations
 
+from functools import partial
 from shlex import quote
 from typing import Any
 
@@ -28,6 +29,7 @@ from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey
 from dynamo.kernel.membership.membership import Membership
 from dynamo.log import is_private, make_logger
 from dynamo.runtime.repeater import Repeater
+from dynamo.runtime.worker_threads import Run, run_here
 
 SOON_S = 0.5
 """Seconds from one try to the next until everything is done."""
@@ -56,6 +58,8 @@ class AccessSetup:
     clock: Any
     asks_for_keys: bool
     """True if clients of this node need an access key."""
+
+    in_thread: Run = run_here
 
     _offers_token: bool = False
     """True while the folder of secrets has an admin token that the cluster may not use."""
@@ -104,14 +108,16 @@ class AccessSetup:
     async def _look_at_file(self) -> float:
         """Take up an admin token that an operator has written."""
         assert self.preparation.folder is not None
+        seen = self._seen_token
         try:
-            token = self.preparation.folder.read("admin")
+            token = await self.in_thread(partial(self.preparation.folder.read, "admin"))
         except ConfigError as error:
             if self._seen_token != error.problem:
                 log.warn("The admin token stays as it is: {why}", why=error.problem)
             self._seen_token = error.problem
             return FILE_S
-        if isinstance(token, str) and token != self._seen_token:
+        # If this process has written the file meanwhile, the token may be outdated.
+        if isinstance(token, str) and token != seen and seen == self._seen_token:
             self._token = self._seen_token = token
             self._looks.wake()
         return FILE_S

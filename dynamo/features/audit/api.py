@@ -25,6 +25,7 @@ from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import host_of
 from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
 from dynamo.text.moments import read_moment, timestamp
@@ -93,6 +94,7 @@ class AuditApi:
             AuditReply,
             PATIENCE_S,
         )
+        silent = [each for each in silent if host_of(each.node) not in replies]
         found = {name: reply.entries for name, reply in replies.items()}
         entries, end = merge_findings(found, asked, before, limit)
         dropped = [

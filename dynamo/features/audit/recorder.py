@@ -62,10 +62,8 @@ class AuditLog:
     """The reason why the last entries were not written, or ""."""
 
     def __attrs_post_init__(self) -> None:
-        log = self.config.log
-        self._segments = Segments(
-            self.env.audit_folder, log.audit_bytes // self.config.node.processes
-        )
+        log, node = self.config.log, self.config.node
+        self._segments = Segments(self.env.audit_folder, log.audit_bytes, node.name, node.processes)
         try:
             self._copy = None if log.audit is None else LogFile(str(log.audit))
         except OSError as error:

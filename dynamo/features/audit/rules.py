@@ -23,6 +23,8 @@ DELETING: tuple[Kind, ...] = ("delete", "expiry")
 REFUSED = (401, 403)
 NUMBER_MAX = (1 << 63) - 1
 
+_ABOVE_NAMES = "~"
+
 Place = tuple[int, str]
 """The place of an entry among those of all members: its number, and the name of its member."""
 
@@ -125,14 +127,21 @@ def merge_findings(
     """Return the newest `limit` entries below `before`, and the `before` of the next page, or None.
 
     `found` has the newest entries of each member, at most `asked`. A member with that many may have
-    more. The page ends with its last one, because older ones of others would skip them.
+    more. The page ends with its last one, because older ones of others would skip them. An entry
+    may come from two members of a host.
     """
-    ends = [(each[-1].number, name) for name, each in found.items() if len(each) >= asked]
+    ends = [_place(each[-1], name) for name, each in found.items() if len(each) >= asked]
     end = max(ends, default=None)
-    placed = {(entry.number, name): entry for name, each in found.items() for entry in each}
+    if end and end >= before:  # A member has sent only entries with the number of the last page.
+        end = before[0] - 1, _ABOVE_NAMES
+    placed = {_place(entry, name): entry for name, each in found.items() for entry in each}
     places = sorted((at for at in placed if at < before and not (end and at < end)), reverse=True)
     page = [msgspec.structs.replace(placed[at], node=at[1]) for at in places[:limit]]
     return page, places[limit - 1] if len(places) > limit else end
+
+
+def _place(entry: AuditEntry, sender: str) -> Place:
+    return entry.number, entry.node or sender
 
 
 def _quoted(text: str) -> bytes:

@@ -1,8 +1,9 @@
-"""The audit log of one process on its disk.
+"""The audit log of a host, in one folder that its processes share.
 
 Each kind of entries has a series of files, the *segments*, with one JSON object on each line. A
-segment is named by its kind and its first number, and its numbers rise. A process never adds to one
-that it has not made itself, so a line that a crash has cut off stays the last of its file.
+segment is named by its kind, its first number and its process, and its numbers rise. A process
+never adds to one that it has not made itself, so a line that a crash has cut off stays the last of
+its file. The first process reads the segments of all, so they outlast their process and its disk.
 
 The methods block, and raise `OSError`. One thread may write while others search.
 """
@@ -20,6 +21,7 @@ import attrs
 import msgspec
 
 from dynamo.features.audit.rules import SHARES, AuditEntry, AuditQuery, Kind
+from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.runtime.folder import Folder
 
@@ -33,7 +35,7 @@ BLOCK_BYTES = 4096
 _DROPPED = "{}.dropped"
 """The name of an empty file that says that the oldest segments of a kind are gone."""
 
-_NAME = re.compile(r"([a-z]+)-([0-9]{16})\.log")
+_NAME = re.compile(r"([a-z]+)-([0-9]{16})(?:-([1-9][0-9]?))?\.log")
 _decode = msgspec.json.Decoder(AuditEntry).decode
 _encode = msgspec.json.Encoder().encode
 
@@ -48,10 +50,15 @@ class _OpenSegment:
 
 @attrs.define(eq=False)
 class Segments:
-    """The segments in `folder`, which take at most `limit` bytes."""
+    """The segments in `folder` for the process `member`, which is one of so many `processes`.
+
+    Those of all processes take at most `limit` bytes.
+    """
 
     folder: Folder
     limit: int
+    member: str = ""
+    processes: int = 1
     _open: dict[Kind, _OpenSegment] = attrs.field(factory=dict)
 
     def append(self, entries: Iterable[AuditEntry]) -> None:
@@ -65,7 +72,7 @@ class Segments:
                 if segment is None or not fits or entry.number <= segment.last:
                     self._write(lines)
                     self._make_room(entry.kind)
-                    segment = _OpenSegment(f"{entry.kind}-{entry.number:016d}.log")
+                    segment = _OpenSegment(self._name(entry))
                     self._open[entry.kind] = segment
                 segment.size, segment.last = segment.size + len(line), entry.number
                 lines.setdefault(segment.name, []).append(line)
@@ -81,20 +88,35 @@ class Segments:
             name
             for kind in query.kinds
             for first, name in _series(sizes, kind)
-            if first <= query.most
+            if first <= query.most and (self._is_first or self._writer(name) == self.member)
         )
         for last, name in sorted(((self._last(n, sizes[n]), n) for n in names), reverse=True):
             if last < query.least or (len(found) == limit and last < found[-1].number):
                 break
-            matches = islice(_matches(self.folder.read(name), query), limit)
-            found = nlargest(limit, [*found, *matches], key=attrgetter("number"))
+            matches = list(islice(_matches(self.folder.read(name), query), limit))
+            for entry in matches:
+                entry.node = self._writer(name)
+            found = nlargest(limit, [*found, *matches], key=attrgetter("number", "node"))
         return found
 
     def beginnings(self) -> dict[Kind, int]:
         """Return the lowest number that is kept, for each kind that has lost older entries."""
-        sizes = self.folder.sizes()
+        sizes = self.folder.sizes() if self._is_first else {}
         cut = ((kind, _series(sizes, kind)) for kind in SHARES if _DROPPED.format(kind) in sizes)
         return {kind: series[0][0] for kind, series in cut if series}
+
+    @property
+    def _is_first(self) -> bool:
+        return not index_of(self.member)
+
+    def _name(self, first: AuditEntry) -> str:
+        process = "" if self._is_first else f"-{index_of(self.member) + 1}"
+        return f"{first.kind}-{first.number:016d}{process}.log"
+
+    def _writer(self, name: str) -> str:
+        """Return the process that has written a segment."""
+        found = _NAME.fullmatch(name)
+        return member_name(host_of(self.member), int(found[3]) - 1 if found and found[3] else 0)
 
     def _write(self, lines: dict[str, list[bytes]]) -> None:
         while lines:
@@ -102,11 +124,12 @@ class Segments:
             self.folder.append(name, b"".join(its_lines))
 
     def _segment_bytes(self, kind: Kind) -> int:
-        return min(SEGMENT_BYTES_MAX, int(self.limit * SHARES[kind]) // SEGMENTS_MIN)
+        room = int(self.limit * SHARES[kind])
+        return min(SEGMENT_BYTES_MAX, room // (SEGMENTS_MIN * self.processes))
 
     def _make_room(self, kind: Kind) -> None:
-        """Delete the oldest segments of a kind, so that one more fits."""
-        sizes, needed = self.folder.sizes(), self._segment_bytes(kind)
+        """Delete the oldest segments of a kind, so that one more fits for each process."""
+        sizes, needed = self.folder.sizes(), self._segment_bytes(kind) * self.processes
         taken = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
         used, room = sum(taken.values()), self.limit * SHARES[kind]
         if self.folder.free_bytes() < RESERVE_BYTES:

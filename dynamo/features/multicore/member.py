@@ -117,7 +117,7 @@ class Member:
             )
         ProcessReader(reactor, self, "orders", supervisor_messages.ORDERS)
         reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
-        keep_note(self._config, node.kernel.cluster.view)
+        keep_note(self._config, node.kernel.cluster.view, node.kernel.env.in_thread)
         node.kernel.cluster.view.watch_ring(self._ring_changed)
         self._ring_changed()
         node.self_check.on_look = self._report_status

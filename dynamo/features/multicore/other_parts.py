@@ -9,7 +9,10 @@ before it makes a new store.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+
+from twisted.internet.defer import DeferredLock
 
 from dynamo.config import Config
 from dynamo.config.member_settings import member_directory
@@ -17,23 +20,24 @@ from dynamo.kernel.hosts import PROCESSES_MAX, hosts_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.disk.files import write_durably
+from dynamo.runtime.worker_threads import Run
 
 OTHER_PARTS = "other_parts"
 """The file that names the members whose files have no other copy, one on each line."""
 
 
-def keep_note(config: Config, view: Membership) -> None:
+def keep_note(config: Config, view: Membership, in_thread: Run) -> None:
     """Keep the note of a process up to date from now on."""
-    noted: Layout | None = None
+    noted, writing = view.layout, DeferredLock()
 
     def note() -> None:
         nonlocal noted
         if view.layout is not noted:
             noted = view.layout
-            write_note(config, noted)
+            writing.run(in_thread, partial(write_note, config, noted))
 
     view.watch_ring(note)
-    note()
+    write_note(config, noted)
 
 
 def write_note(config: Config, layout: Layout) -> None:

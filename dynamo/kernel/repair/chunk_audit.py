@@ -83,7 +83,7 @@ class ChunkAudit:
         found = await records.chunks.names(first)
         unknown = [digest for digest in found if digest not in named]
         for some in in_groups(unknown):
-            self._set_aside += await records.committer.between_commits(partial(self._move, some))
+            self._set_aside += await records.remove_chunks(some, partial(self._move, some))
         self._missing = sorted(named.difference(found))
 
     def _move(self, digests: Sequence[bytes]) -> int:

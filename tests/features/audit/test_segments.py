@@ -70,6 +70,23 @@ def test_the_log_keeps_to_its_room_and_a_flood_pushes_out_only_its_own_kind() ->
     assert numbers(log, kinds=("delete",)) == list(range(5999, log.beginnings()["delete"] - 1, -1))
 
 
+def test_the_first_process_finds_the_entries_of_all_and_they_share_the_room() -> None:
+    folder = MemoryFolder()
+    first, second = (Segments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
+    first.append([entry(1), entry(2)])
+    second.append([entry(1), entry(3)])
+    assert numbers(second) == [3, 1]
+    seen, before = list[Place](), (NUMBER_MAX, "")
+    while before and len(seen) < 5:
+        found = {log.member: log.search(AuditQuery(most=before[0]), 2) for log in (first, second)}
+        page, before = merge_findings(found, 2, before, 1)  # type: ignore[assignment]
+        seen += [(each.number, each.node) for each in page]
+    assert seen == [(3, "n1/2"), (2, "n1"), (1, "n1/2"), (1, "n1")]
+    for number in range(4, 2500):
+        (first, second)[number % 2].append([entry(number)])
+    assert LIMIT / 4 < sum(folder.sizes().values()) <= LIMIT * 0.5
+
+
 def test_the_log_stops_growing_on_a_full_disk() -> None:
     folder = MemoryFolder(free=0)
     log = Segments(folder, 100 * 1000**2)

@@ -141,14 +141,17 @@ def make(
 
 
 def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[StoredPath]) -> None:
-    """Raise `Failure` if a bucket is missing, or another key has this name."""
+    """Raise `Failure` if a bucket is missing. Warn if another key has this name."""
     for place in places:
         if place.bucket != ALL:
             client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
-    if name and any(key["name"] == name and key["id"] != key_id for key in _list(client)):
-        raise Failure(
-            f"A key named {printable(name)} exists. Choose another name, or give that key a new "
-            "secret with `dynamo key rotate`."
+    others = [key["id"] for key in _list(client) if key["name"] == name and key["id"] != key_id]
+    if name and others:
+        click.echo(
+            f"The name {printable(name)} is also that of {printable(names(others))}, so commands "
+            "need the ids of these keys from now on. To give a key a new secret instead, use "
+            "`dynamo key rotate`.",
+            err=True,
         )
 
 

@@ -122,7 +122,8 @@ class LmdbEngine:
         """The greatest size that the file was seen to have."""
         self._views: list[weakref.ref[LmdbView]] = []
         self._closed = self._is_shut = False
-        self._reserve.fill(self._file_bytes())
+        self._used = self._file_bytes()
+        self._reserve.fill(self._used)
 
     def view(self) -> LmdbView:
         return self._watched(self.snapshot())
@@ -219,11 +220,7 @@ class LmdbEngine:
         return self._number
 
     def bytes_used(self) -> int:
-        try:
-            found = os.stat(self._file.path)
-        except OSError:
-            return self._longest  # `check` reports that the file is gone.
-        return min(found.st_blocks * 512, found.st_size)  # The reserve does not count.
+        return self._used
 
     def check(self) -> None:
         """Raise `StorageFault` if the next start would not find the store, or not all of it."""
@@ -336,7 +333,7 @@ class LmdbEngine:
                 ending, txn = txn, None  # A commit that fails has ended the transaction too.
                 self.syncs.measure(ending.commit)
                 self._commits += 1
-                self.last_commit = self._number
+                self.last_commit, self._used = self._number, self._file_bytes()
             return outcomes
         except (lmdb.Error, OSError) as error:
             failure = error

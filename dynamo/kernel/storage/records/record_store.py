@@ -113,6 +113,9 @@ class RecordStore(RecordReader):
 
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
+    removing: list[Sequence[bytes]] = attrs.field(factory=list, init=False)
+    """The groups of chunks that may be leaving the disk at this very moment."""
+
     _summary: CommitSummary = attrs.field(init=False)
 
     _discarding: DeferredLock = attrs.field(factory=DeferredLock, init=False)
@@ -317,10 +320,18 @@ class RecordStore(RecordReader):
             job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
             # In a commit of its own, it sees no references of a job that is undone later.
             commit = partial(self.engine.commit, [frees_space(job)])
-            outcomes = await self._discarding.run(self.committer.between_commits, commit)
+            outcomes = await self._discarding.run(self.remove_chunks, some, commit)
             self.free(self.uses.keep(sole_outcome(outcomes)))
             for watcher in self.kept_watchers:
                 watcher()
+
+    async def remove_chunks(self, digests: Sequence[bytes], remove: Callable[[], T]) -> T:
+        """Run a call between two commits that may take these chunks off the disk."""
+        self.removing.append(digests)
+        try:
+            return await self.committer.between_commits(remove)
+        finally:
+            self.removing.remove(digests)
 
     def free(self, digests: Sequence[bytes]) -> None:
         """Delete chunks that may be unused now, without waiting for it. A failure is logged."""
