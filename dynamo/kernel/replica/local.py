@@ -136,7 +136,7 @@ class LocalReplica:
     ) -> Deferred[None]:
         self._records.free(self._records.uses.add_upload(digest, upload))
         write = partial(self._records.chunks.write, digest, data, is_verified=is_verified)
-        if self._records.chunks.has(digest):
+        if any(digest in group for group in self._records.removing):
             # The chunk may be being deleted at this very moment. Write it after that.
             written = self._records.committer.between_commits(lambda: None)
             written.addCallback(lambda _: write())
