@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import RESERVED_DOTS
 from tests.support.processes import ROOT, Cluster, until
 from tests.support.releases import Release, each_release
 
@@ -18,15 +17,17 @@ BUCKET = "/v1/buckets/photos"
 CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
 
 
-@each_release(since=RESERVED_DOTS)
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
     cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})
-    body, code = random.Random(1).randbytes(3_500_000), release.unpack(tmp_path)
+    rng, code = random.Random(1), release.unpack(tmp_path)
+    files = {f"{BUCKET}/objects/{size}": rng.randbytes(size) for size in (2_500_000, 4_000_000)}
+    size = sum(map(len, files.values()))
 
     async def is_coded() -> bool:
         told = (await cluster.ask("n1", "GET", f"{BUCKET}/code")).json()
-        return (told.get("coded_bytes"), told.get("waiting_bytes")) == (len(body), 0)
+        return (told.get("coded_bytes"), told.get("waiting_bytes")) == (size, 0)
 
     async def is_set() -> bool:
         return (await cluster.ask("n1", "PUT", f"{BUCKET}/code", CODE)).status == 200
@@ -36,7 +37,8 @@ async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, releas
             node.code = code
         await cluster.start()
         await cluster.ask("n1", "PUT", BUCKET)
-        assert (await cluster.ask("n1", "PUT", f"{BUCKET}/objects/k?w=3", body)).status == 200
+        for path, body in files.items():
+            assert (await cluster.ask("n1", "PUT", f"{path}?w=3", body)).status == 200
         for node in cluster.nodes.values():
             assert node.name == "n1" or not await is_set()
             node.kill()
@@ -46,6 +48,9 @@ async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, releas
         await until(is_set, "the code is taken")
         await until(is_coded, "the file is coded")
         cluster["n3"].kill()
-        assert (await cluster.ask("n1", "GET", f"{BUCKET}/objects/k")).body == body
+        for path, body in files.items():
+            assert (await cluster.ask("n1", "GET", path)).body == body
+            part = await cluster.ask("n2", "GET", path, None, {"Range": "bytes=2000000-2400000"})
+            assert part.body == body[2_000_000:2_400_001]
     finally:
         await cluster.close()

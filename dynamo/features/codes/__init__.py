@@ -5,7 +5,7 @@ fragment that is not its own, asks all holders for their fragments and then free
 docs/internals/features/codes.md has the rules.
 
 It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the seams `CodedFiles`,
-`ChunkRebuilder` and `KeptData`. The kernel has the format of fragments
+`ChunkRebuilder`, `FragmentSource` and `KeptData`. The kernel has the format of fragments
 (`dynamo.kernel.model.formats.fragments`).
 
     service     builds the parts

@@ -13,7 +13,7 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock, DeferredSemaphore
 
-from dynamo.errors import DynamoError, MissingChunks, NotReady, StorageFull
+from dynamo.errors import DynamoError, MissingChunks, NotReady, Overloaded, StorageFull
 from dynamo.features.codes.reading import FileLost, FragmentReader, Readers
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.stripes import Made, Stripes
@@ -121,8 +121,8 @@ class Builder:
                 build.error = error
                 if isinstance(error, StorageFull):
                     self.is_full, self._full_until = True, clock.seconds() + FULL_S
-                is_passing = isinstance(error, MissingChunks) and not isinstance(error, FileLost)
-                if build.is_complete or not is_passing:
+                is_passing = isinstance(error, MissingChunks | Overloaded)
+                if build.is_complete or isinstance(error, FileLost) or not is_passing:
                     self._end(build)
             if not build.made:
                 self._end(build)
@@ -147,7 +147,8 @@ class Builder:
         if made.data:
             build.written.append(made.digest)
             write = view.replica(view.name).write_chunk
-            await write(made.digest, made.data, build.upload, is_verified=True)
+            with view.transfers.hold(len(made.data)):
+                await write(made.digest, made.data, build.upload, is_verified=True)
         return made._replace(data=b"")
 
     async def _store(self, build: Build) -> None:

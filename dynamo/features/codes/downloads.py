@@ -25,7 +25,7 @@ class CodedDownloads:
     """The coordinator's `CodedFiles`."""
 
     readers: Readers
-    recent: RecentChunks
+    recent: RecentChunks | None = None
     is_in_place: Callable[[CodePlan], bool] = lambda plan: False
     """Returns True if no fragment here has to move. Then those of others likely have not either."""
 

@@ -13,7 +13,7 @@ from itertools import islice
 
 import attrs
 
-from dynamo.errors import DynamoError, StorageFault
+from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.codes.asking import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
 from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.messages import CodedFile, Content, FragmentsLost, NameFragments
@@ -209,7 +209,7 @@ class FragmentMoving(Walker):
                 await records.chunks.write(own[number], made.data)
             except FileLost:
                 lost += 1
-            except StorageFault as error:
+            except (StorageFault, Overloaded) as error:
                 return Verdict("failed", str(error))
             else:
                 mended += 1

@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import DeferredLock, DeferredSemaphore
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.errors import Corrupt, MissingChunks
+from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.features.codes.finding import WINDOW
 from dynamo.features.codes.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.codes.parity import compute
@@ -28,8 +28,10 @@ from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.poll import Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.transfer import Fetch
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.wire.message import PeerReply
+from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
 from dynamo.runtime.outcomes import all_results
 from dynamo.runtime.worker_threads import Run
 
@@ -53,25 +55,35 @@ class RecentChunks:
     and to compute the missing one."""
 
     clock: IReactorTime
-    _chunks: dict[bytes, bytes] = attrs.field(factory=dict)
+    budget: MemoryBudget
+    _chunks: dict[bytes, tuple[bytes, MemoryLease]] = attrs.field(factory=dict)
     _size: int = 0
     _timer: IDelayedCall | None = None
 
     def get(self, digest: bytes) -> bytes | None:
-        return self._chunks.get(digest)
+        return self._chunks.get(digest, (None,))[0]
 
     def add(self, digest: bytes, data: bytes) -> None:
-        """Keep a chunk until newer ones need its room, or for `RECENT_S` at most."""
-        if digest not in self._chunks:
-            self._chunks[digest] = data
-            self._size += len(data)
-        while self._size > RECENT_BYTES_MAX:
-            self._size -= len(self._chunks.pop(next(iter(self._chunks))))
+        """Keep a chunk in spare memory until newer ones need it, or for `RECENT_S` at most."""
+        if digest in self._chunks:
+            return
+        while self._size >= RECENT_BYTES_MAX or not (room := self.budget.try_spare(len(data))):
+            if not self._chunks:
+                return
+            self._drop_oldest()
+        self._chunks[digest], self._size = (data, room), self._size + len(data)
         if self._timer is None:
             self._timer = self.clock.callLater(RECENT_S, self._clear)
 
+    def _drop_oldest(self) -> None:
+        data, room = self._chunks.pop(next(iter(self._chunks)))
+        self._size -= len(data)
+        room.free()
+
     def _clear(self) -> None:
-        self._chunks, self._size, self._timer = {}, 0, None
+        self._timer = None
+        while self._chunks:
+            self._drop_oldest()
 
 
 @attrs.define(eq=False)
@@ -90,6 +102,20 @@ class Readers:
 
     def __attrs_post_init__(self) -> None:
         self.silence = TimeoutQueue(self.clock, SILENT_S)
+
+    def source_of(self, record_id: RecordId) -> Fetch:
+        """Return a function that gets chunks. It raises `MissingChunks` only if they are lost."""
+        reader = FragmentReader(self, record_id)
+
+        async def fetch(digest: bytes) -> bytes:
+            try:
+                return await reader.fetch(digest)
+            except FileLost:
+                raise
+            except MissingChunks:
+                raise NotReady("Not all members have told which fragments they have.") from None
+
+        return fetch
 
 
 @attrs.define(eq=False)
@@ -271,14 +297,17 @@ class FragmentReader:
             at, got = chunks.index(digest), dict(have)
             others = {i: name for i, name in enumerate(chunks) if name != digest}
             others |= {index: stripes[index].parity for index in sorted(stripes)}
-            known = await self._read_stripe(others, len(chunks), got, seconds)
-            if len(known) == len(chunks):
+            sizes = next(iter(stripes.values())).sizes
+            # The caller may have memory of the same budget, so this must not wait for more.
+            with self.shared.plans.view.transfers.hold(2 * sum(sizes)):
+                known = await self._read_stripe(others, len(chunks), got, seconds)
+                if len(known) < len(chunks):
+                    continue
                 known |= dict.fromkeys(range(len(chunks), k), b"")
-                size = next(iter(stripes.values())).sizes[at]
-                data = await self.shared.in_thread(partial(_compute_chunk, known, at, size, digest))
-                self.shared.computed += 1
-                self._keep(digest, data, have)
-                return
+                work = partial(_compute_chunk, known, at, sizes[at], digest)
+                self._keep(digest, await self.shared.in_thread(work), have)
+            self.shared.computed += 1
+            return
 
     async def _read_stripe(
         self, names: dict[int, bytes], count: int, got: dict[bytes, bytes], seconds: float

@@ -37,7 +37,7 @@ def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
         replicas.buckets.defaults.timeout,
     )
     readers = Readers(plans, env.reactor, env.in_thread, timeout)
-    return CodedDownloads(readers, RecentChunks(env.reactor))
+    return CodedDownloads(readers)
 
 
 class Codes:
@@ -63,9 +63,11 @@ class Codes:
 
         replica.local.handlers.update(self._handlers(Finder(plans.view, records, self.moving)))
         records.hooks.append(self)
+        downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.moving.is_through
         background.add(*self.tasks)
         background.corruption_repair.rebuilders.append(self.moving)
+        background.bucket_cleanup.isolated.fragments = readers
         background.transfer.kept_data.append(self.moving)
         kernel.env.metrics.add_gauges(self.status.readings)
 

@@ -13,7 +13,6 @@ from functools import partial
 from typing import NamedTuple
 
 import attrs
-from twisted.internet.defer import DeferredSemaphore
 
 from dynamo.errors import BadRequest, MissingChunks
 from dynamo.features.codes.messages import ComputeChunk, ComputedReply, Source
@@ -22,13 +21,12 @@ from dynamo.features.codes.reading import FragmentReader, Readers
 from dynamo.features.codes.rules.cutting import cut_stripe, longest_chunk, may_cut
 from dynamo.features.codes.rules.setting import K_MAX, M_MAX
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.disk.chunks import digest_of, verify
 from dynamo.kernel.wire.message import PeerReply
-
-STRIPES_MAX = 4
-"""Stripes that a member has in memory at a time."""
+from dynamo.runtime.memory_budget import MemoryLease
 
 COMPUTE_S = 2 * SILENT_S
 """Seconds that another member may take to compute a chunk."""
@@ -52,7 +50,6 @@ class Stripes:
     """The work on single stripes, for this member's fragments and for those of others."""
 
     readers: Readers
-    _room: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(STRIPES_MAX))
 
     async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> Made:
         """Return a fragment's part of the stripe `number`, verified. Raises as the reader does."""
@@ -67,7 +64,7 @@ class Stripes:
         is_known = cut or not may_be_cut or reader.stripes_of(k, digests)
         if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
             return made._replace(cut=cut)
-        async with self._room:
+        with await self._take_memory(k):
             chunks = await reader.fetch_all(needed)
             if index < k and not may_be_cut:
                 return Made(needed[0], chunks[0])
@@ -105,7 +102,7 @@ class Stripes:
         ):
             raise BadRequest("bad_fragment", "These chunks are no stripe.")
         poll = Poll[tuple[str, int], bytes](self.readers.clock)
-        async with self._room:
+        with await self._take_memory(op.k):
             for each in op.sources:
                 read = view.replica(each.holder).read_chunk(each.digest, 0, each.size or None)
                 poll.ask((each.holder, each.index), read)
@@ -115,6 +112,10 @@ class Stripes:
                 raise MissingChunks(tuple(lacking))
             self.readers.computed += op.index < op.k
             return await self.readers.in_thread(partial(_compute_for_peer, op, known))
+
+    async def _take_memory(self, k: int) -> MemoryLease:
+        """Wait for the memory of a stripe, of ISA-L's copy of it, and of the result."""
+        return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
 
 
 def _known_cut(reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]) -> Cut | None:

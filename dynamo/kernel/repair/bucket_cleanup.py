@@ -83,7 +83,7 @@ class BucketCleanup(Task):
         with self.records.in_flight.work():
             try:
                 self._searched = await self.isolated.save_some(
-                    gone.bucket_id, self._searched or b""
+                    gone.bucket_id, self._searched or b"", self
                 )
                 return True
             except DynamoError as error:

@@ -264,7 +264,7 @@ class HintedHandoff(Task):
         if merge.bucket_id in self.records.buckets.gone:
             if merge.record.is_tombstone() and not self._is_gone(target):
                 await self.view.replica(target).call(merge)
-            await self.isolated.save(merge.bucket_id, merge.key, merge.record, missed=True)
+            await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
         elif self._is_gone(target):
             await self._send_to_owners(merge)
         else:

@@ -8,6 +8,7 @@ still deleted, it is made again for them.
 from __future__ import annotations
 
 from functools import partial
+from typing import Protocol
 
 import attrs
 
@@ -18,8 +19,8 @@ from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
-from dynamo.kernel.model.record import Record
-from dynamo.kernel.replica.transfer import deliver_to_owners
+from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.replica.transfer import Fetch, Pace, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -32,6 +33,13 @@ KEYS = 256
 log = make_logger()
 
 
+class FragmentSource(Protocol):
+    """The seam for the contents of coded files: `dynamo.features.codes.reading.Readers`."""
+
+    def source_of(self, record_id: RecordId) -> Fetch:
+        """Return a function that gets the chunks of a record from its copies and fragments."""
+
+
 @attrs.define(eq=False)
 class IsolatedFiles:
     """Finds files of deleted buckets that belong to the present ones, and brings them there."""
@@ -40,8 +48,11 @@ class IsolatedFiles:
     records: RecordStore
     clock: AgreedClock
     bucket_changes: BucketCoordinator
+    fragments: FragmentSource | None = None
 
-    async def save(self, bucket_id: bytes, key: bytes, record: Record, *, missed: bool) -> None:
+    async def save(
+        self, bucket_id: bytes, key: bytes, record: Record, pace: Pace, *, missed: bool
+    ) -> None:
         """Store the part of a whole record that belongs to the present generation on its owners.
 
         `bucket_id` is the id of a deleted generation. `missed` is True if a hint says that an owner
@@ -61,8 +72,11 @@ class IsolatedFiles:
         latest = present.properties.conflicts == "latest"
         copies = self.records.buckets.copies_of(present.bucket_id, self.view.ring.copies)
         merge = Merge(present.bucket_id, new_key, moved, latest)
+        source = None
+        if self.fragments is not None and any(version.coded for version in record.versions):
+            source = self.fragments.source_of((bucket_id, key))
         try:
-            await deliver_to_owners(self.view, copies, merge)
+            await deliver_to_owners(self.view, copies, merge, pace, source)
         except (MissingChunks, PeerRefused) as error:
             if not all(self.view.is_healthy(member.name) for member in self.view.ring.members):
                 raise  # A node that is away may help later.
@@ -83,7 +97,7 @@ class IsolatedFiles:
             name=repr(present.name),
         )
 
-    async def save_some(self, bucket_id: bytes, after: bytes) -> bytes | None:
+    async def save_some(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
         """Do what `save` does for the next records that this node owns, after the key `after`.
 
         Return the last of their keys, None if there are no more. Return b"" to begin again, because
@@ -109,7 +123,7 @@ class IsolatedFiles:
                 record = self.records.read(bucket_id, key)
             except Corrupt:
                 continue  # Nobody repairs a deleted bucket. Other nodes have their own copies.
-            await self.save(bucket_id, key, record, missed=missed)
+            await self.save(bucket_id, key, record, pace, missed=missed)
         if not was_there and self._present(bucket_id).is_there:
             return b""
         return last

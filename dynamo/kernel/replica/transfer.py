@@ -119,7 +119,11 @@ async def send_missing_chunks(
 
 
 async def deliver_record(
-    view: ClusterView, target: Replica, merge: peer_messages.Merge, pace: Pace | None = None
+    view: ClusterView,
+    target: Replica,
+    merge: peer_messages.Merge,
+    pace: Pace | None = None,
+    source: Fetch | None = None,
 ) -> Context:
     """Make `target` merge a record, and first send it the chunks that it lacks.
 
@@ -128,24 +132,35 @@ async def deliver_record(
     """
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
-    reply = await with_chunks(view, target, lambda: target.call(merge), pace)
+    reply = await with_chunks(view, target, lambda: target.call(merge), pace, source)
     assert isinstance(reply, peer_messages.MergeReply)
     return reply.context
 
 
 async def hand_over_record(
-    view: ClusterView, target: Replica, merge: peer_messages.Merge, pace: Pace | None = None
+    view: ClusterView,
+    target: Replica,
+    merge: peer_messages.Merge,
+    pace: Pace | None = None,
+    source: Fetch | None = None,
 ) -> None:
     """Deliver a record, and return when this node may free its chunks as far as `target` goes."""
-    await deliver_record(view, target, merge, pace)
+    await deliver_record(view, target, merge, pace, source)
     digests = sorted(merge.record.chunk_digests())
     await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
 
 
 async def with_chunks(
-    view: ClusterView, target: Replica, store: Callable[[], Awaitable[T]], pace: Pace | None = None
+    view: ClusterView,
+    target: Replica,
+    store: Callable[[], Awaitable[T]],
+    pace: Pace | None = None,
+    source: Fetch | None = None,
 ) -> T:
-    """Return the result of `store`. If `target` lacks chunks for it, bring them and try again."""
+    """Return the result of `store`. If `target` lacks chunks for it, bring them and try again.
+
+    They come from `source`, or else from any member that has them.
+    """
     try:
         return await store()
     except MissingChunks as error:
@@ -153,7 +168,7 @@ async def with_chunks(
         await send_missing_chunks(
             target,
             error.digests,
-            lambda digest: fetch_chunk(digest, holders),
+            source or (lambda digest: fetch_chunk(digest, holders)),
             memory=view.transfers,
             pace=pace,
         )
@@ -161,7 +176,11 @@ async def with_chunks(
 
 
 async def deliver_to_owners(
-    view: ClusterView, copies: int, merge: peer_messages.Merge, pace: Pace | None = None
+    view: ClusterView,
+    copies: int,
+    merge: peer_messages.Merge,
+    pace: Pace | None = None,
+    source: Fetch | None = None,
 ) -> None:
     """Store a record on all owners of its key in both rings. `copies` is their number in each.
 
@@ -175,10 +194,10 @@ async def deliver_to_owners(
             owners |= dict.fromkeys(ring.owners(partition, copies))
     for owner in owners:
         if owner == view.name or view.is_healthy(owner):
-            await hand_over_record(view, view.replica(owner), merge, pace)
+            await hand_over_record(view, view.replica(owner), merge, pace, source)
         elif merge.record.has_history():
             hinted = msgspec.structs.replace(merge, hint_for=owner)
-            await deliver_record(view, view.replica(view.name), hinted, pace)
+            await deliver_record(view, view.replica(view.name), hinted, pace, source)
 
 
 def other_members(view: ClusterView, target: str) -> list[Replica]:

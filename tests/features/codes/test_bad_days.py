@@ -11,6 +11,7 @@ from dynamo.features.codes import stripes, walking
 from dynamo.features.codes.messages import ComputeChunk, FragmentsLost, Source
 from tests.features.codes.cluster import BODY, CodedCluster, content
 from tests.features.codes.test_files import STORED, problems, read_range
+from tests.kernel.repair import test_isolated_files as isolated
 
 pytestmark = pytest.mark.long
 
@@ -152,6 +153,27 @@ def test_a_corrupt_row_stays_until_all_owners_have_heard_of_it() -> None:
         link.refuse = lambda op: None
     settle(cluster)
     assert cluster.placed() == before
+
+
+def test_a_coded_file_reaches_the_next_bucket_of_its_name_although_a_fragment_is_lost() -> None:
+    """Its nodes could not know that the bucket had been deleted."""
+    cluster = CodedCluster(9, "2+2")
+    alone, others = cluster.ranking("k")[:4], cluster.ranking("k")[4:]
+    deleter = cluster.nodes[others[0]]
+    isolated.link(cluster, alone, others, up=False)
+    cluster.run(deleter.coordinator.delete_bucket("b"))
+    cluster.pass_time(1)
+    cluster.put(alone[0], "k", BODY)
+    cluster.work(at=alone)
+    assert cluster.marks() == [True] * 3
+    first = next(cluster.nodes[name] for name in alone if cluster.fragments(name)[0].index == 0)
+    for digest in list(first.drive.chunks):
+        first.chunks.delete(digest)
+    cluster.heal()
+    for name in alone:
+        cluster.wait(cluster.nodes[name].buckets.merge([deleter.buckets.get("b")]))
+    isolated.clean_up(cluster)
+    assert cluster.bodies(deleter.name, "k") == [BODY]
 
 
 def test_off_brings_back_no_deleted_file_and_the_room_waits_for_a_member_that_is_down() -> None:
