@@ -61,7 +61,7 @@ MUTANTS = (
         ("I1", "I8"),
         (
             Edit(
-                "dynamo.kernel.coordinator.writes:WriteCoordinator._raise_stamp",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._ask_for_stamps",
                 "preference.owners, asked,",
                 "(asked,), asked,",
             ),

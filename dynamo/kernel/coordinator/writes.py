@@ -32,7 +32,7 @@ from dynamo.kernel.coordinator.own_writes import DiskStalls, OwnWrite, OwnWrites
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
-from dynamo.kernel.coordinator.stamps import read_stamps
+from dynamo.kernel.coordinator.stamps import StampInquiry
 from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
@@ -209,7 +209,8 @@ class WriteCoordinator:
                 stamp = max(stamp, _highest_stamp(known) + 1)
                 context = known.context if context is None else context
             if order.competes_by_stamp:
-                stamp = await self._raise_stamp(order, preference, stamp, me)
+                stamps = self._ask_for_stamps(order, preference, me)
+                stamp = await self._raise_stamp(order, preference, stamp, stamps)
             claims = self.reserver.reservations.claims(record_id, order.write)
             require_client(order.client_left)
             if self._own.is_stalled:
@@ -266,7 +267,10 @@ class WriteCoordinator:
 
         `refusal` says why this node could not give a dot itself.
         """
-        view = self.replication.view
+        view, stamps = self.replication.view, None
+        if order.competes_by_stamp and names:
+            # The first node nearly always gives the dot, and its stamps come with that.
+            stamps = self._ask_for_stamps(order, preference, names[0])
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
         found = await (
             reserve(order, names)
@@ -282,7 +286,9 @@ class WriteCoordinator:
             raise OtherTryStored
         stamp = max(stamp, reserved.stamp + 1)
         if order.competes_by_stamp:
-            stamp = await self._raise_stamp(order, preference, stamp, node)
+            if stamps is None or stamps.known != node:
+                stamps = self._ask_for_stamps(order, preference, node)
+            stamp = await self._raise_stamp(order, preference, stamp, stamps)
         require_client(order.client_left)
         record = reserved.record.put(
             order.draft,
@@ -391,21 +397,26 @@ class WriteCoordinator:
             known = known.merge(reply.record, latest=latest)
         return known
 
+    def _ask_for_stamps(
+        self, order: WriteOrder, preference: PreferenceList, asked: str
+    ) -> StampInquiry:
+        """Ask the owners that make a majority together with the node `asked`."""
+        write = b"" if order.attempt is None else order.write
+        question = peer_messages.StampRead(order.bucket_id, order.key, write)
+        return StampInquiry(self.replication, question, preference.owners, asked, order.quorum)
+
     async def _raise_stamp(
-        self, order: WriteOrder, preference: PreferenceList, stamp: int, asked: str
+        self, order: WriteOrder, preference: PreferenceList, stamp: int, stamps: StampInquiry
     ) -> int:
         """Return a stamp that is higher than those that most owners hold of the key.
 
-        The stamps of the node `asked` are included already. With a sloppy quorum, the write goes on
-        even if too few owners answer. Raises `OtherTryStored`, because with a higher stamp this try
-        would replace what was written since.
+        `stamp` is above those of the node `stamps.known` already. Raises `OtherTryStored`, because
+        with a higher stamp this try would replace what was written since.
         """
         quorum = order.quorum
         if order.context and not quorum.strict:
             stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
-        write = b"" if order.attempt is None else order.write
-        question = peer_messages.StampRead(order.bucket_id, order.key, write)
-        found = await read_stamps(self.replication, question, preference.owners, asked, quorum)
+        found = await stamps.highest()
         if found.knows_write:
             raise OtherTryStored
         return max(stamp, found.stamp + 1)

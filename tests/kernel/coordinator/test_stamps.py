@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.coordinator.stamps import read_stamps
+from dynamo.kernel.coordinator.stamps import StampInquiry
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
@@ -31,8 +31,9 @@ class Question:
         quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
         unused: Any = None
         replication = ReplicationContext(view, unused, unused, self.clock, unused, unused, unused)
-        reading = read_stamps(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
-        Deferred.fromCoroutine(reading).addErrback(lambda f: f.type).addCallback(self.heard.append)
+        inquiry = StampInquiry(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
+        highest = Deferred.fromCoroutine(inquiry.highest())
+        highest.addErrback(lambda f: f.type).addCallback(self.heard.append)
 
     def _replica(self, name: str) -> Any:
         return SimpleNamespace(
@@ -69,6 +70,34 @@ def test_without_an_answer_only_strict_writes_fail(strict: bool, outcome: Any) -
     for name in ("n2", "n3"):
         question.asked[name].errback(PeerUnreachable(name, "is down"))
     assert question.heard == [outcome]
+
+
+def test_a_node_that_is_no_owner_asks_for_dot_and_stamps_at_the_same_time() -> None:
+    cluster = TestCluster(4, conflicts="latest")
+    *owners, entry = cluster.ranking("k")
+    cluster.put(entry, "k")
+    cluster.pass_time(1)
+    for owner in owners:
+        cluster.link(entry, owner).delay = 0.03
+    began = cluster.clock.seconds()
+    cluster.put(entry, "k")
+    round_trips = (cluster.clock.seconds() - began) / 0.06
+    assert 2 <= round(round_trips, 1) < 2.5
+
+
+def test_the_owner_that_gives_the_dot_in_place_of_another_does_not_count_twice() -> None:
+    """It lacks the last version, and is the only one whose stamps were asked for at first."""
+    cluster = TestCluster(4, conflicts="latest")
+    first, second, third, entry = cluster.ranking("k")
+    cluster.put(entry, "k")
+    cluster.pass_time(1)
+    asked: list[str] = []
+    for name in (second, third):
+        handlers = cluster.nodes[name].local.handlers
+        handlers[StampRead] = lambda op, name=name: asked.append(name) or StampReply(0)
+    cluster.cut(first, known=False)
+    assert cluster.put(entry, "k").coordinator == second
+    assert asked == [second, third]
 
 
 def test_an_owner_answers_for_the_first_of_several_keys() -> None:
