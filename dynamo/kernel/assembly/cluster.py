@@ -68,6 +68,7 @@ class ClusterParts:
             timeout=settings.limits.request_timeout,
             has_tls=self.tls is not None and not cluster.sends_open,
             is_slow=lambda: storage.disk.preloader.is_needed,
+            is_quiet=storage.records.in_flight.is_quiet,
         )
         self.identity = self._build_identity(seams)
         self.protocol = self.identity.protocol

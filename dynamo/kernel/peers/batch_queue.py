@@ -70,6 +70,8 @@ class BatchQueue:
     """True while a batch may wait for a slow disk. Then more are sent if the last one is late."""
     _gathers: bool = False
     """True if a busy node fills a batch before it sends it."""
+    _is_quiet: Callable[[], bool] = lambda: False
+    """True while the node has so little to do that a request would wait for company in vain."""
     _last_count: int = 0
     """Requests in the last batch. After a single one, the next does not wait for company."""
     _in_flight: int = 0
@@ -97,6 +99,12 @@ class BatchQueue:
             self._remove_cancelled()
         done: Deferred[PeerReply] = Deferred(self._given_up)
         self._put(op, done)
+        if self._flushing:
+            return done
+        if self._last_count == 1 and not self._in_flight and self._is_quiet():
+            self._flush()  # So the peer works while this node does the rest of its turn.
+        else:
+            self._flush_soon()
         return done
 
     def fail_waiting(self, error: Exception) -> None:
@@ -113,8 +121,6 @@ class BatchQueue:
         self._queue.append((op, done, size))
         self._filled.add(self)
         self._queued_bytes += size
-        if not self._flushing:
-            self._flush_soon()
 
     @property
     def is_batching(self) -> bool:
@@ -226,6 +232,8 @@ class BatchQueue:
                 done.callback(reply)
             elif reply == AGAIN:
                 self._put(batch[done], done)
+                if not self._flushing:
+                    self._flush_soon()
             else:
                 done.errback(Failure(decode_error(self.peer, reply)))
 

@@ -72,6 +72,7 @@ class RemoteReplica:
             self._client.filled,
             is_slow=self._client.is_slow if lane is READS else lambda: False,
             gathers=lane is READS,
+            is_quiet=self._client.is_quiet if lane is READS else lambda: False,
         )
         return queue
 

@@ -98,5 +98,8 @@ class PeerClient:
     is_slow: Callable[[], bool] = lambda: False
     """Returns True while this node's disk is slow. Those of the peers are then likely to be too."""
 
+    is_quiet: Callable[[], bool] = lambda: False
+    """Returns True while this node has hardly more than one read or write in progress."""
+
     filled: set[BatchQueue] = attrs.field(factory=set)
     """The queues in which requests are waiting."""

@@ -62,6 +62,10 @@ class WorkInFlight:
         finally:
             self.leave(since)
 
+    def is_quiet(self) -> bool:
+        """Return True if there is at most one request, and what follows the answer to the last."""
+        return sum(self._held.values()) <= 2
+
     def mark_moment(self) -> int:
         """Start a new moment and return it. Work from here on counts as later."""
         self._epoch += 1

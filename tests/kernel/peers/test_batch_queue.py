@@ -34,7 +34,7 @@ class Peer:
         self.batches: list[tuple[Sequence[PeerRequest], Deferred[Sequence[PeerReply]]]] = []
         self.heard: dict[str, Any] = {}
         self.broken_off: list[object] = []
-        self.is_slow = False
+        self.is_slow = self.is_quiet = False
         self.queue = BatchQueue(
             "n2",
             self.clock,
@@ -42,6 +42,7 @@ class Peer:
             in_flight_max,
             is_slow=lambda: self.is_slow,
             gathers=gathers,
+            is_quiet=lambda: self.is_quiet,
         )
 
     def _send(self, ops: Sequence[PeerRequest]) -> Deferred[Sequence[PeerReply]]:
@@ -451,3 +452,19 @@ def test_a_batch_gathers_while_requests_keep_coming(counts: tuple[int, ...], siz
     arrive_in_turns(peer, *counts)
     peer.turn()
     assert peer.sizes() == [size]
+
+
+def test_a_quiet_node_sends_a_request_at_once_if_the_last_one_had_no_company() -> None:
+    peer = Peer(gathers=True)
+    peer.is_quiet = True
+    peer.ask("a")
+    peer.turn()
+    peer.answer(0)
+    for name in "bcd":
+        peer.ask(name)
+    assert peer.sizes() == [1, 1]
+    peer.answer(1)
+    peer.turn()
+    peer.answer(2)
+    peer.ask("e")
+    assert peer.sizes() == [1, 1, 2]
