@@ -22,6 +22,7 @@ import struct
 import sys
 from bisect import bisect_right
 from contextlib import suppress
+from functools import lru_cache
 
 from dynamo.kernel.storage.disk.engine import TouchedPages
 
@@ -182,14 +183,7 @@ class LmdbPages:
     def _branch(self, number: int) -> tuple[list[bytes], list[int]]:
         """Return the first row key below each child of a page, and the numbers of the children."""
         start = number * PAGE_BYTES
-        page = self._mapped(number)[start : start + PAGE_BYTES]
-        shorts = memoryview(page).cast("H")
-        keys, children = [], []
-        for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
-            key = node + NODE_HEAD
-            keys.append(page[key : key + shorts[node // 2 + 3]])
-            children.append(int.from_bytes(page[node : node + 6], "little"))
-        return keys, children
+        return _parse_branch(self._mapped(number)[start : start + PAGE_BYTES])
 
     def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
         """Return the first page and the size of a value that has pages of its own, or (0, 0)."""
@@ -218,3 +212,15 @@ class LmdbPages:
             return 0, 0
         size = int.from_bytes(pages[node : node + 4], "little")
         return int.from_bytes(pages[end : end + 8], "little"), size
+
+
+@lru_cache(maxsize=8)
+def _parse_branch(page: bytes) -> tuple[list[bytes], list[int]]:
+    """Return what `LmdbPages._branch` does. A walk through a tree passes the same pages often."""
+    shorts = memoryview(page).cast("H")
+    keys, children = [], []
+    for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
+        key = node + NODE_HEAD
+        keys.append(page[key : key + shorts[node // 2 + 3]])
+        children.append(int.from_bytes(page[node : node + 6], "little"))
+    return keys, children
