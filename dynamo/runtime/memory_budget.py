@@ -25,7 +25,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.errors import Overloaded
+from dynamo.errors import DynamoError, Overloaded
 from dynamo.runtime.timeline import MEMORY, waiting_for
 
 BYTES = 192 * 1024 * 1024
@@ -57,6 +57,19 @@ WATCHED_MIN = 4
 """Streams that keep their memory while their clients pause. Only with more it is worth the work."""
 
 
+def drop_frames(error: BaseException | None) -> None:
+    """Remove the tracebacks of an expected error and of its causes.
+
+    Their frames may hold a chunk. It would stay in memory as long as the error, which is often
+    part of a cycle, and so waits for the garbage collector.
+    """
+    causes = [error] if isinstance(error, DynamoError) else list[BaseException | None]()
+    for cause in causes:
+        if cause is not None:
+            cause.__traceback__ = None
+            causes += {cause.__cause__, cause.__context__}.difference(causes)
+
+
 class MemoryLease:
     """A number of bytes taken from a budget. Calling `free` again has no effect."""
 
@@ -74,7 +87,8 @@ class MemoryLease:
     def __enter__(self) -> None:
         """Keep the bytes until the end of a `with` block."""
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        drop_frames(error)
         self.free()
 
     def free(self) -> None:

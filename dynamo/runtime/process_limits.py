@@ -23,11 +23,11 @@ HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Blocks of memory up to this size come from the heap. Larger ones are mapped one by one."""
 
 KEPT_BYTES = 16 * 1024 * 1024
-"""Free bytes that may stay at the end of a heap."""
+"""Free bytes that may stay at the end of the heap."""
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _MADV_COLLAPSE = 25
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _ANONYMOUS = re.compile(
@@ -72,11 +72,13 @@ def reuse_free_memory() -> None:
     """Let the memory of one chunk serve the next one.
 
     By default glibc gives it back to the system, which then has to map and clear it page by page.
+    And each thread would have a heap of its own, whose free memory serves no other.
     """
     tune = getattr(ctypes.CDLL(None), "mallopt", None)
     if tune is not None:
         tune(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
         tune(_M_TRIM_THRESHOLD, KEPT_BYTES)
+        tune(_M_ARENA_MAX, 1)
 
 
 def use_huge_pages() -> None:

@@ -7,8 +7,8 @@ answer to another, so a slow disk at the peer gets all of them at once.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NamedTuple
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -32,7 +32,7 @@ class ChunkQueue:
     """The chunks that are sent at the end of this turn."""
 
     _clock: IReactorTime
-    _send: Callable[[Sequence[bytes], int], Awaitable[Sequence[int]]]
+    _send: Callable[[Sequence[bytes], int], Coroutine[Any, Any, Sequence[int]]]
     """Sends a body in these pieces with so many chunks, and returns the status of each."""
 
     _waiting: deque[_Waiting] = attrs.field(factory=deque)
@@ -55,14 +55,14 @@ class ChunkQueue:
             while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
                 batch.append(waiting.popleft())
                 size += len(batch[-1].data)
-            Deferred.fromCoroutine(self._send_batch(batch))
+            pieces = [encode_head([each.listed for each in batch]), *(each.data for each in batch)]
+            sent = Deferred.fromCoroutine(self._send(pieces, len(batch)))
+            sent.addBoth(_hand_out, [each.status for each in batch])
 
-    async def _send_batch(self, batch: list[_Waiting]) -> None:
-        pieces = [encode_head([each.listed for each in batch]), *(each.data for each in batch)]
-        outcomes: Sequence[int | Failure]
-        try:
-            outcomes = await self._send(pieces, len(batch))
-        except Exception:
-            outcomes = [Failure()] * len(batch)
-        for each, outcome in zip(batch, outcomes, strict=True):
-            each.status.callback(outcome)  # A `Failure` goes to the errbacks.
+
+def _hand_out(result: Sequence[int] | Failure, statuses: list[Deferred[int]]) -> None:
+    for at, status in enumerate(statuses):
+        if isinstance(result, Failure):
+            status.errback(result)
+        else:
+            status.callback(result[at])

@@ -22,7 +22,7 @@ from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
-from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
+from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease, drop_frames
 from dynamo.runtime.outcomes import all_results
 
 WINDOW = 3
@@ -173,6 +173,7 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._arrived(name)
 
     def note_error(self, name: _Piece, error: BaseException) -> None:
+        drop_frames(error)
         self.errors[name] = error
         self._drop(name.target, str(error))
         self._arrived(name)
