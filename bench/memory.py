@@ -136,7 +136,7 @@ def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--limit-mib", type=int, default=64)
     parser.add_argument("--clients", type=int, default=32)
-    parser.add_argument("--mib", type=int, default=8, help="the size of each file")
+    parser.add_argument("--mib", type=int, default=4, help="the size of each file")
     parser.add_argument("--tree", type=Path, default=ROOT, help="the folder with the nodes' code")
     options = parser.parse_args()
     limit = options.limit_mib

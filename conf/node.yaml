@@ -126,9 +126,9 @@ limits:
                            # It also does if they take 1.5 times as long as they usually do without
                            # it. It always keeps at least 5 % of the time.
   memory_bytes: 256MiB     # memory for the bodies of all requests and answers together
-                           # A quarter is reserved for other nodes. If the rest is full, clients
-                           # wait, and then get status 503. Each process needs 32 MiB of it, so
-                           # with more than 8 processes the default is higher.
+                           # A quarter is reserved for other nodes, and an eighth for repair. If the
+                           # rest is full, clients wait, and then get status 503. Each process needs
+                           # 32 MiB of it, so with more than 8 processes the default is higher.
   connections: 10000       # client connections at once; beyond that, the longest idle are closed
   silence_timeout: 20.0    # seconds until a request is dropped if its client stops sending it
   idle_timeout: 75.0       # seconds until an unused connection is closed, or one whose client does

@@ -2,7 +2,8 @@
 
 - If there are too many connections, those that have been idle longest are closed first.
 - If no connection is idle, or memory is short, clients that stall in the middle of a request are
-  broken off. The one that has stalled longest is the first.
+  broken off. The one that has stalled longest is the first. A client that only waits for a busy
+  reactor does not stall.
 - If nothing can be closed, the new client is a *guest*. It may ask for the node's health, and gets
   503 for everything else.
 """
@@ -60,6 +61,9 @@ class Connection(Protocol):
 
     def stalled_since(self, slow: bool) -> float | None:
         """Return since when the client has made no progress, or None if nothing is expected."""
+
+    def is_client_ahead(self) -> bool:
+        """Return True if the client only seems to stall, because this node is behind."""
 
     def give_up(self) -> None:
         """Give up on a client that stalls."""
@@ -220,7 +224,7 @@ class Connections:
         while self._stalled and freed < size and broken < AT_ONCE:
             channel = self._stalled.popleft()
             since = channel.stalled_since(slow) if channel in self.open else None
-            if since is not None and since <= latest:
+            if since is not None and since <= latest and not channel.is_client_ahead():
                 freed += channel.counted + (LARGE_READ if channel.is_busy else 0)
                 broken += 1
                 channel.give_up()

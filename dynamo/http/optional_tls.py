@@ -112,6 +112,10 @@ class _FirstByte(Protocol):
         """Return None, because a silent client has no request."""
         return None
 
+    def is_client_ahead(self) -> bool:
+        """Return False, because a silent client has sent nothing."""
+        return False
+
     def close_now(self) -> None:
         """Close the connection in this turn of the reactor."""
         if isinstance(self.transport, Connection):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
+import select
 import socket
 import sys
+import termios
 from contextlib import suppress
 from typing import Any
 
@@ -30,6 +33,9 @@ PEER_READ_BYTES = 64 * 1024
 
 UNSENT_BYTES = 128 * 1024
 """Unsent bytes that the kernel may hold for one client. By default it holds several megabytes."""
+
+AHEAD_BYTES = 16 * 1024
+"""Unread bytes in the kernel that show a client to be faster than this node."""
 
 FRESH_S = 0.5
 """A request younger than this still has a client, because no client gives up so soon."""
@@ -223,6 +229,18 @@ class ResponseChannel(Protocol):
             return False
         except OSError:
             return True
+
+    def is_client_ahead(self) -> bool:
+        """Return True if the client has done its part, and the reactor has not come to it yet."""
+        handle = self.find_socket()
+        if handle is None or handle.fileno() < 0:
+            return False
+        if self.blocked:
+            poll = select.poll()
+            poll.register(handle, select.POLLOUT)
+            return [events for _, events in poll.poll(0)] == [select.POLLOUT]
+        unread = fcntl.ioctl(handle, termios.FIONREAD, bytes(4))
+        return int.from_bytes(unread, sys.byteorder) >= AHEAD_BYTES
 
     def when_writable(self) -> Deferred[None]:
         """Return a Deferred that fires when the client has room for more bytes.

@@ -63,7 +63,7 @@ def drop_frames(error: BaseException | None) -> None:
     Their frames may hold a chunk. It would stay in memory as long as the error, which is often
     part of a cycle, and so waits for the garbage collector.
     """
-    causes = [error] if isinstance(error, DynamoError) else list[BaseException | None]()
+    causes: list[BaseException | None] = [error] if isinstance(error, DynamoError) else []
     for cause in causes:
         if cause is not None:
             cause.__traceback__ = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 import pytest
@@ -10,10 +11,11 @@ from twisted.internet.ssl import CertificateOptions
 
 from dynamo.features.access.key_limits import admit
 from dynamo.http import request_head as heads
-from dynamo.http.connections import GUESTS_MAX, STALLED_S, Connections
+from dynamo.http.connections import GUESTS_MAX, SLOW_S, STALLED_S, Connections
 from dynamo.http.errors import Answer
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.request import Request
+from dynamo.http.response_channel import AHEAD_BYTES
 from dynamo.http.site import ApiRoutes, Site, site
 from dynamo.rest.forms.multipart import Form
 from dynamo.runtime.memory_budget import MemoryBudget
@@ -215,6 +217,35 @@ def test_stalled_uploads_make_room_for_others() -> None:
     assert {answer.status for answer in told} == {503}
     assert all(answer.headers["retry-after"] for answer in told)
     assert port.budget.used <= port.budget.limit
+
+
+@pytest.mark.parametrize(("unread", "is_broken_off"), [(1, True), (AHEAD_BYTES, False)])
+def test_an_upload_does_not_stall_if_its_bytes_wait_for_a_busy_node(
+    unread: int, is_broken_off: bool
+) -> None:
+    port, (here, there) = Port(), socket.socketpair()
+    with here, there:
+        client = stall(port)
+        client.wire.getHandle = lambda: here  # type: ignore[attr-defined]
+        there.sendall(bytes(unread))
+        port.clock.advance(2 * SLOW_S)
+        port.connections.relieve(MIB, harsh=True)
+        assert port.connections.broken_off == is_broken_off
+
+
+@pytest.mark.parametrize("has_read", [False, True])
+def test_a_download_does_not_stall_if_its_client_waits_for_a_busy_node(has_read: bool) -> None:
+    port, (here, there) = Port(), socket.socketpair()
+    with here, there:
+        client = port.client()
+        client.wire.getHandle = lambda: here  # type: ignore[attr-defined]
+        here.setblocking(False)
+        sent = here.send(bytes(4 * MIB))
+        client.channel.pauseProducing()
+        there.recv(sent * has_read, socket.MSG_WAITALL)
+        port.clock.advance(2 * SLOW_S)
+        port.connections.relieve(MIB, harsh=True)
+        assert client.wire.aborted != has_read
 
 
 def test_the_memory_that_connections_hold_is_counted_and_given_back() -> None:

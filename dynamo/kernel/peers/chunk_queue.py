@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from dynamo.kernel.peers.peer_agent import WholeBody
 from dynamo.kernel.wire.chunk_batches import CHUNKS_MAX, ListedChunk, encode_head
 
 BATCH_BYTES = 4 * 1024 * 1024
@@ -32,8 +33,8 @@ class ChunkQueue:
     """The chunks that are sent at the end of this turn."""
 
     _clock: IReactorTime
-    _send: Callable[[Sequence[bytes], int], Coroutine[Any, Any, Sequence[int]]]
-    """Sends a body in these pieces with so many chunks, and returns the status of each."""
+    _send: Callable[[WholeBody, int], Coroutine[Any, Any, Sequence[int]]]
+    """Sends a body with so many chunks, and returns the status of each."""
 
     _waiting: deque[_Waiting] = attrs.field(factory=deque)
 
@@ -51,16 +52,25 @@ class ChunkQueue:
     def _flush(self) -> None:
         waiting, self._waiting = self._waiting, deque()
         while waiting:
-            batch, size = list[_Waiting](), 0
-            while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
-                batch.append(waiting.popleft())
-                size += len(batch[-1].data)
-            pieces = [encode_head([each.listed for each in batch]), *(each.data for each in batch)]
-            sent = Deferred.fromCoroutine(self._send(pieces, len(batch)))
-            sent.addBoth(_hand_out, [each.status for each in batch])
+            body, statuses = _take_batch(waiting)
+            sent = Deferred.fromCoroutine(self._send(body, len(statuses)))
+            sent.addBoth(_hand_out, body, statuses)
 
 
-def _hand_out(result: Sequence[int] | Failure, statuses: list[Deferred[int]]) -> None:
+def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
+    """Remove the first chunks. Return the body of their request, and those who wait for it."""
+    batch, size = list[_Waiting](), 0
+    while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
+        batch.append(waiting.popleft())
+        size += len(batch[-1].data)
+    listed, chunks, statuses = zip(*batch, strict=True)
+    return WholeBody(encode_head(listed), *chunks), [*statuses]
+
+
+def _hand_out(
+    result: Sequence[int] | Failure, body: WholeBody, statuses: list[Deferred[int]]
+) -> None:
+    body.pieces = ()  # The frames of a failure keep the body until a garbage collection.
     for at, status in enumerate(statuses):
         if isinstance(result, Failure):
             status.errback(result)

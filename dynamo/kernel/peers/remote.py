@@ -162,8 +162,8 @@ class RemoteReplica:
         code, _ = await self._ask("PUT", path, data)
         return code
 
-    async def _send_chunks(self, pieces: Sequence[bytes], count: int) -> Sequence[int]:
-        code, data = await self._ask("POST", "/peer/chunks", WholeBody(*pieces))
+    async def _send_chunks(self, body: WholeBody, count: int) -> Sequence[int]:
+        code, data = await self._ask("POST", "/peer/chunks", body)
         return decode_statuses(self.name, data, count) if code == 200 else [code] * count
 
     def _require_stored(self, code: int) -> None:

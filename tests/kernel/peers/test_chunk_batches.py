@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import pytest
@@ -96,6 +97,25 @@ def test_chunks_are_sent_once_more_after_a_reset(resets: int, outcome: object) -
     peer = Peer()
     peer.resets = resets
     assert peer.send((b"a", 1), (b"b", 1)) == [outcome] * 2
+
+
+def test_the_error_of_a_lost_request_does_not_keep_its_chunk() -> None:
+    peer, clock, chunk = Peer(), PlainClock(), bytes(1000)
+    peer.resets, errors, alone = 2, list[BaseException](), sys.getrefcount(chunk)
+    far = dial("n2:1", 0, http=peer, reactor=clock, signer=Signer(()), timeout=1.0)
+
+    async def copy(data: bytes) -> None:
+        await far.write_chunk(b"a", data)
+
+    async def transfer() -> None:
+        with peer.budget.hold(len(chunk)):
+            await copy(chunk)
+
+    Deferred.fromCoroutine(transfer()).addErrback(lambda failure: errors.append(failure.value))
+    clock.advance(0)
+    assert isinstance(errors[0], PeerUnreachable)
+    left = sys.getrefcount(chunk)
+    assert left == alone
 
 
 def test_an_older_member_gets_each_chunk_by_itself() -> None:
