@@ -85,7 +85,16 @@ def describe_content(more: Named) -> dict[int, Returned]:
 
 
 class ObjectReplaced(MissingChunks):
-    """A version whose chunks a newer write removed before any of its bytes were sent."""
+    """A version whose chunks were gone before any of its bytes were sent.
+
+    Mostly a newer write has removed them. The client learns of it only if they stay away.
+    """
+
+    def __str__(self) -> str:
+        return (
+            "No node that answers has an intact copy of a part of this file. "
+            "`dynamo status` names the nodes that are away, and damage that cannot be repaired."
+        )
 
 
 async def serve_despite_replacement(

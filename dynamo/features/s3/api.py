@@ -27,7 +27,6 @@ from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.error_answers import answer_error
-from dynamo.features.s3.errors import code_of
 from dynamo.features.s3.hooks import SiteHooks
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operation_names import OF_COPIES
@@ -35,7 +34,7 @@ from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
 from dynamo.http.browser_guard import FROM_PAGES
-from dynamo.http.errors import Answer
+from dynamo.http.errors import Answer, status_of
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.log import make_logger
@@ -91,7 +90,7 @@ class S3Api:
             return unsupported_operations.refuse_s3_control()
 
         def describe(error: Exception) -> Answer:
-            if code_of(error)[0] == 500:
+            if status_of(error) is None:
                 log.failure(
                     "Unexpected error in an S3 request for {path!r}. The client got InternalError.",
                     path=request.path,

@@ -8,7 +8,7 @@ from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 from dynamo.features.access.credentials import WrongSignature
 from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
 from dynamo.features.s3.xml import element
-from dynamo.http.errors import Answer, NotForS3, error_headers
+from dynamo.http.errors import UNEXPECTED, Answer, NotForS3, error_headers, status_of
 from dynamo.http.errors import answer_error as answer_in_json
 from dynamo.rest.ranges import RangeNotSatisfiable
 
@@ -21,9 +21,7 @@ def answer_error(
 ) -> Answer:
     """Return the response for an error. `fields` are the headers of the request."""
     status, code = code_of(error)
-    detail = str(error)
-    if status == 500:
-        detail = "This node had an unexpected error. Its log has the details."
+    detail = UNEXPECTED if status_of(error) is None else str(error)
     headers = [XML, *(error.headers if isinstance(error, S3Error) else ())]
     headers += error_headers(error, status)
     elements = [

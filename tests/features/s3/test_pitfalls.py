@@ -654,3 +654,13 @@ def test_versions_and_siblings_exclude_each_other(s3: S3Cluster) -> None:
     changed = s3.ask("PUT", path, b'{"max_bytes": 1000}', port=API_PORT)
     assert json.loads(changed.body)["conflicts"] == "latest"
     assert s3.ask("PUT", path, b'{"conflicts": "siblings"}', port=API_PORT).status == 400
+
+
+def test_a_file_without_an_intact_copy_is_no_bug_of_the_node() -> None:
+    s3 = S3Cluster(1)
+    s3.make_bucket()
+    s3.put("k", bytes(range(256)) * 2000)
+    s3.cluster.nodes["n1"].chunks.stored.clear()
+    answer = s3.get("k")
+    assert answer.error == (500, "InternalError")
+    assert "intact copy of a part of this file" in (answer.text("Message") or "")
