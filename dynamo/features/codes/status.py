@@ -118,9 +118,9 @@ class CodeStatus:
         return totals
 
     async def find_fragments(self, plan: CodePlan, key: bytes) -> dict[str, FragmentsReply]:
-        """Return what each member that may have something of a key has, if it answers."""
-        near = self.plans.near(plan.bucket_id, key)
-        return await self._ask(near, ListFragments(plan.bucket_id, key), FragmentsReply)
+        """Return what each member has of a key, if it answers. An earlier code may reach far."""
+        op = ListFragments(plan.bucket_id, key)
+        return await self._ask(self.plans.everybody(), op, FragmentsReply)
 
     async def _ask(self, names: Iterable[str], op: PeerRequest, kind: type[R]) -> dict[str, R]:
         view = self.plans.view

@@ -60,8 +60,7 @@ class Stripes:
         if not needed:
             return Made()
         await reader.look_for(needed[0])
-        cut = _known_cut(reader, fragment, digests) if may_be_cut else None
-        is_known = cut or not may_be_cut or reader.stripes_of(k, digests)
+        is_known, cut = _known_cut(reader, fragment, digests) if may_be_cut else (True, None)
         if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
             return made._replace(cut=cut)
         with await self._take_memory(k):
@@ -118,11 +117,19 @@ class Stripes:
         return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
 
 
-def _known_cut(reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]) -> Cut | None:
-    """Return the cut of the last stripe, if another fragment with the same k has told it."""
+def _known_cut(
+    reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]
+) -> tuple[bool, Cut | None]:
+    """Return True if other fragments have told how the last stripe lies, and its cut.
+
+    They may be of another code, or of another content with these chunks. So the rule decides.
+    """
     length = partial(longest_chunk, fragment.k, fragment.stripes)
-    cuts = (cut for cut in reader.cuts if cut.chunks == last)
-    return next((cut for cut in cuts if cut.piece_bytes == length(cut.sizes)), None)
+    for cut in reader.cuts:
+        if cut.chunks == last and cut.piece_bytes == length(cut.sizes):
+            return True, cut
+    stripes = reader.stripes_of(fragment.k, last)
+    return any(length(each.sizes) == max(each.sizes) for each in stripes), None
 
 
 def _find_helper(

@@ -176,6 +176,25 @@ def test_a_coded_file_reaches_the_next_bucket_of_its_name_although_a_fragment_is
     assert cluster.bodies(deleter.name, "k") == [BODY]
 
 
+def test_a_file_is_cut_although_a_longer_version_has_its_last_chunk_uncut() -> None:
+    cluster, short = CodedCluster(), content(450)
+    cluster.store(body=short[:400] + content(2400, "long") + short[400:])
+    cluster.put("n1", "k", short)
+    cluster.work("coding")
+    cluster.work()
+    assert {f.cut is not None for name in cluster.names for f in cluster.fragments(name)} == {True}
+    assert cluster.read_without(cluster.holders()[:2]) == [short]
+
+
+def test_the_fragments_of_a_wider_code_are_shown_until_they_are_freed() -> None:
+    cluster = stored()
+    cluster.set_code("off")
+    codes = cluster.nodes["n1"].codes
+    (plan,) = filter(None, map(codes.plans.of, codes.plans.watched))
+    replies = cluster.run(codes.status.find_fragments(plan, b"k"))
+    assert sum(len(reply.fragments) for reply in replies.values()) == 6
+
+
 def test_off_brings_back_no_deleted_file_and_the_room_waits_for_a_member_that_is_down() -> None:
     cluster = stored(7)
     down = cluster.ranking("k")[6]
