@@ -15,7 +15,7 @@ It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the se
     plans       the code and the holders of each bucket, as this node knows them now
     asking      asks holders for their fragments; `holding` answers, and `building` makes them
     reading     gets chunks from fragments; `finding` tells where they are; `downloads` is the seam
-    stripes     makes a fragment's chunks from those of the file
+    stripes     makes a fragment's chunks, and computes those of other members
     parity      computes chunks with vector instructions
     coding      the task that frees full copies
     rebuilding  the task that has lost fragments made again

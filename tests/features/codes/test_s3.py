@@ -9,6 +9,7 @@ import pytest
 from tests.features.codes.cluster import content
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, MIB, S3Cluster, customer_key
+from tests.support.sites import make_sites, settle
 
 pytestmark = pytest.mark.long
 
@@ -59,3 +60,19 @@ def test_versions_parts_keys_tags_and_copies_work_without_a_holder() -> None:
     s3.cluster.pass_time(15)
     assert [s3.get(name).body for name in ("copy", "k")] == [PART + LAST, OLD]
     assert s3.get("piece").body == PART[9 : 2 * MIB + 1]
+
+
+def test_a_mirror_copies_coded_files_and_changes_the_tags_of_coded_copies() -> None:
+    here, there = make_sites(3, 3)
+    code = {"code": "2+1", "after_s": 0, "force": True}
+    here.put("k", OLD)
+    here.call("PUT", f"/v1/buckets/{BUCKET}/code", code)
+    wait_until_coded(here)
+    here.mirror_to(there)
+    settle(here)
+    there.call("PUT", f"/v1/buckets/{BUCKET}/code", code)
+    wait_until_coded(there)
+    assert here.ask("PUT", f"/{BUCKET}/k?tagging", TAGS).status == 200
+    settle(here)
+    assert there.ask("GET", f"/{BUCKET}/k?tagging").texts("TagSet/Tag/Value") == ["b"]
+    assert there.contents() == {"k": OLD}

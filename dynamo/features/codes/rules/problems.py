@@ -65,5 +65,5 @@ def _means(spare: int) -> str:
     if spare < 0:
         return "Some of these files cannot be read now."
     if spare == 0:
-        return "The files can be read, but some would be lost with one more disk."
-    return f"The files can be read, and survive the loss of {spoken_count(spare, 'more node')}."
+        return "Enough fragments are left, but some files would be lost with one more disk."
+    return f"Enough fragments are left to survive the loss of {spoken_count(spare, 'more node')}."
