@@ -158,9 +158,11 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
                     self._counted_by.setdefault(target, []).append(ring)
         if len(self._rings) > 1:
             self._give_each_node_one_role()
-        # This node comes last. The thread of its commit would hold up the messages to the others.
-        here = self._replication.view.name
-        for target in sorted(self._counted_by, key=lambda each: each.name == here):
+        targets = list(self._counted_by)
+        if not is_stored:
+            # This node comes last. The thread of its commit would hold up the other messages.
+            targets.sort(key=lambda target: target.name == self._replication.view.name)
+        for target in targets:
             self._send(target)
         for ring in () if me else self._rings:
             for owner in ring.preference.missed:

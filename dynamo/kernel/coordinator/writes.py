@@ -194,11 +194,7 @@ class WriteCoordinator:
 
         If this node's disk does not take it, one of the `others` gives the dot.
         """
-        replication, quorum, record_id = (
-            self.replication,
-            order.quorum,
-            order.record_id,
-        )
+        replication, quorum, record_id = self.replication, order.quorum, order.record_id
         me, spread = replication.view.name, None
         context = order.context
         lacked = replication.read_dependencies.owners_with_missed_writes(*record_id)
@@ -211,30 +207,12 @@ class WriteCoordinator:
             if order.competes_by_stamp:
                 stamps = self._ask_for_stamps(order, preference, me)
                 stamp = await self._raise_stamp(order, preference, stamp, stamps)
-            claims = self.reserver.reservations.claims(record_id, order.write)
             require_client(order.client_left)
             if self._own.is_stalled:
                 raise DiskStalls
             # Once on disk, the version has to reach the other replicas, even if the client goes.
             spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
-            own = OwnWrite(spread)
-            stored = replication.records.store_client_write(
-                *record_id,
-                order.draft,
-                actor=self.reserver.actor(),
-                stamp=stamp,
-                context=context,
-                claims=claims,
-                latest=quorum.keeps_latest,
-                write=order.write,
-                author=order.author,
-                owner=me in preference.all_owners,
-                missed_by=preference.owners_to_hint(me),
-                on_made=partial(self._own.note_record, own),
-            )
-            if len(replication.view.ring.hosts) > 1:
-                self._own.watch(own)
-            waiting_for(me, stored).addBoth(self._own.end, own)
+            self._submit(order, preference, stamp, context, spread)
             await spread.answered
         except (StorageFault, Overloaded) as error:
             if spread is not None and spread.record is not None:
@@ -244,6 +222,35 @@ class WriteCoordinator:
             return await self._publish(order, preference, stamp, since, others, error)
         assert spread.record is not None
         return _result(order, spread.record, spread, me)
+
+    def _submit(
+        self,
+        order: WriteOrder,
+        preference: PreferenceList,
+        stamp: int,
+        context: Context | None,
+        spread: ReplicaFanOut,
+    ) -> None:
+        """Hand a write to this node's disk. `spread` then sends its record, or fails."""
+        replication, me = self.replication, self.replication.view.name
+        own = OwnWrite(spread)
+        stored = replication.records.store_client_write(
+            *order.record_id,
+            order.draft,
+            actor=self.reserver.actor(),
+            stamp=stamp,
+            context=context,
+            claims=self.reserver.reservations.claims(order.record_id, order.write),
+            latest=order.quorum.keeps_latest,
+            write=order.write,
+            author=order.author,
+            owner=me in preference.all_owners,
+            missed_by=preference.owners_to_hint(me),
+            on_made=partial(self._own.note_record, own),
+        )
+        if len(replication.view.ring.hosts) > 1:
+            self._own.watch(own)
+        waiting_for(me, stored).addBoth(self._own.end, own)
 
     async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
         """Return this node's record merged with those of the owners that may know more."""

@@ -169,8 +169,7 @@ class RecordStore(RecordReader):
         not replace it correctly. If no node can repair that record, the write goes ahead.
         """
         self.watches.key_touched(bucket_id, key)
-        came = () if draft is None else (draft,)
-        row = row_keys.row(bucket_id, key)
+        came, row = () if draft is None else (draft,), row_keys.row(bucket_id, key)
         table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
