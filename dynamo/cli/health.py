@@ -29,6 +29,9 @@ _STATUSES = {"bad": BAD, "warn": WARN}
 _DISK_STATES = {"away": "is away", "joining": "gets its share", "leaving": "is being removed"}
 _RANKS = {"bad": 0, "warn": 1}
 
+DISK_STATES = {"disk_hangs": "disk hangs", "disk_fails": "disk fails"}
+"""The state of a node whose only disk has one of these problems."""
+
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
 """The state of a node that has a problem with this code."""
 

@@ -13,7 +13,8 @@ from twisted.logger import formatEvent
 from dynamo.errors import StorageFault
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
-from dynamo.ops.problems.examiner import HANGS_S, LOOK_S, WAITS_S
+from dynamo.kernel.storage.disk.health import HANGS_S
+from dynamo.ops.problems.examiner import LOOK_S, WAITS_S
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.world import World

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.health import (
+    DISK_STATES,
     SLOW_STATES,
     away_since,
     belongs,
@@ -65,6 +66,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
     away = {name: now - since for name, since in away_since(problems).items()}
     slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
+    whole = {member["name"] for member in members if not member.get("disks")}
+    failing = (p for p in problems if p["code"] in DISK_STATES and p["about"] in whole)
+    slow |= {p["about"]: DISK_STATES[p["code"]] for p in failing}
     _print_nodes(members, away, slow, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
@@ -94,7 +98,7 @@ def _print_nodes(
     in_parts: bool,
 ) -> None:
     """Print the table of nodes. `away` has the seconds for which nodes have been away, and
-    `slow` the states of the slow ones."""
+    `slow` the states of those that are slow, or whose only disk fails."""
     states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
     states |= {name: state for name, state in slow.items() if name not in away}
     well = [member for member in members if states[member["name"]] == "well"]

@@ -20,6 +20,10 @@ from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.storage.state.store_format import COMPRESSED_CHUNKS, raise_format
 
+COMMIT_S = 60.0
+"""Seconds of one commit after which further writes are refused, so that they cannot fill the
+memory. Until then the clients of a single node wait, as during a snapshot of its disk."""
+
 
 class StorageParts:
     """The disk, the records and buckets on it, and what the node remembers of itself.
@@ -38,6 +42,7 @@ class StorageParts:
             on_commit=env.metrics.commit_ended,
             call_soon=partial(env.reactor.callLater, 0),
             call_later=env.reactor.callLater,
+            is_hanging=partial(disk.health.is_silent, "store", COMMIT_S),
         )
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)

@@ -23,6 +23,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.health import SILENT
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 
@@ -33,7 +34,7 @@ STALL_S = 0.5
 class DiskStalls(StorageFault):
     """This node's disk has not taken a write, and never will."""
 
-    def __init__(self, why: str = "The disk of this node does not answer.") -> None:
+    def __init__(self, why: str = SILENT) -> None:
         super().__init__(why)
 
 

@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Protocol
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
 
@@ -211,6 +212,8 @@ class Handshakes:
                 self._note_silence(peer, began)
             raise
         peer.told_time, peer.failing_since = (began, self._clock.seconds()), None
+        if peer.info is not None:  # The rest of the answer counts only if the handshake succeeds.
+            peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:
             peer.stopped_without_hints = False
         self._peers.apply(peer, Sign.ANSWERED)

@@ -230,12 +230,12 @@ class LocalReplica:
     def _chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
         return Deferred.fromCoroutine(answer_verify(self, op))
 
-    def _chunks_missing(self, op: peer_messages.ChunksMissing) -> PeerReply | Deferred[PeerReply]:
+    def _chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
         def look() -> PeerReply:
             return peer_messages.ChunksReply(self._records.missing_chunks(op.digests))
 
         if not op.upload:
-            return look()
+            return self._records.preloader.run(look)
         self._records.uses.renew_upload(op.upload)
         for digest in op.digests:
             self._records.free(self._records.uses.add_upload(digest, op.upload))

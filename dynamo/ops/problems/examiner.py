@@ -20,6 +20,7 @@ from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.health import HANGS_S
 from dynamo.log import write_error
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
@@ -36,9 +37,6 @@ from dynamo.ops.speed.watch import SpeedWatch
 
 LOOK_S = 5.0
 """Seconds from one check to the next."""
-
-HANGS_S = 10.0
-"""If the disk does not answer for so many seconds, it counts as hanging."""
 
 WAITS_S = 60.0
 """Seconds for which a ring change or the removal of tombstones must wait before it is reported."""

@@ -551,6 +551,18 @@ def test_a_member_reports_its_release_disk_and_traffic_while_it_is_up() -> None:
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
 
 
+def test_the_clock_of_a_peer_does_not_seem_to_stop_while_its_handshakes_do_not_end() -> None:
+    """Its disk may hang with the bucket states that it was sent."""
+    bench = Bench(ONE)
+    known, b = bench.take(B)
+    b.says(time=1000.0)
+    bench.clock.advance(80)
+    b.buckets, b.answer = table(), lambda op: peer_messages.ChunksReply(())
+    bench.handshakes.begin(known)
+    b.says(time=1080.0)
+    assert known.clock_ahead(1080.0, 80.0) == 0
+
+
 def test_a_peer_gets_only_the_bucket_states_that_it_lacks() -> None:
     bench = Bench(ONE, TWO)
     _, b = bench.take(B)

@@ -4,7 +4,8 @@ While one commit is on its way to the disk, new jobs gather for the next one.
 
 - Jobs are committed in the order in which they were submitted.
 - A submitter gets the result of its own job, after that is durable.
-- At most `queue_max` jobs wait. Further ones fail with `Overloaded`.
+- At most `queue_max` jobs wait. Further ones fail with `Overloaded`, and with `StorageFault` while
+  the disk hangs.
 - If a submitter cancels its Deferred, the job is committed all the same, because it may be on disk
   already. Its `settle` function still runs, so that the node's memory agrees with its disk.
 
@@ -20,8 +21,9 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from dynamo.errors import NotReady, Overloaded
+from dynamo.errors import NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.engine import Engine, Job
+from dynamo.kernel.storage.disk.health import SILENT
 from dynamo.runtime.worker_threads import Run
 
 GATHER_EACH_S = 0.0002
@@ -61,8 +63,10 @@ class GroupCommitter:
         on_commit: Callable[[int], object] | None = None,
         call_soon: Callable[[Callable[[], None]], object] | None = None,
         call_later: Callable[[float, Callable[[], None]], object] | None = None,
+        is_hanging: Callable[[], bool] = lambda: False,
     ) -> None:
         self._engine = engine
+        self._is_hanging = is_hanging
         self._run = run
         self._jobs_max = jobs_max
         self._queue_max = queue_max
@@ -115,6 +119,8 @@ class GroupCommitter:
             return fail(NotReady("This node is stopping."))
         if len(self._queue) >= self._queue_max:
             return fail(Overloaded("commit queue"))
+        if self._committing and self._is_hanging():
+            return fail(StorageFault(SILENT))
         answer: Deferred[Any] = Deferred()
         self._queue.append((job, (answer, settle), writes))
         if self._call_soon is None:

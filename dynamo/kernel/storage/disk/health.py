@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
+from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.set_aside_data import SetAside
 from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -29,6 +29,11 @@ T = TypeVar("T")
 REMEMBERED_S = 30.0
 """Seconds for which a fault counts after it was last seen. It may have stopped all writes."""
 
+HANGS_S = 10.0
+"""If the disk does not answer for so many seconds, it counts as hanging."""
+
+SILENT = "The disk of this node does not answer."
+
 RESTORED_S = 3600.0
 """Seconds for which folders that had disappeared are reported."""
 
@@ -42,6 +47,10 @@ class DiskHealth:
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
         self._last: dict[str, tuple[float, str]] = {}
+        self._open: Counter[str] = Counter()
+        """The calls that have not ended, by part of the disk."""
+        self._moved_at: dict[str, float] = {}
+        """The time at which each part has last ended a call, or has ceased to be idle."""
         self._full_at: float | None = None
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
@@ -61,9 +70,31 @@ class DiskHealth:
         """Return a `Run` like `run` that also notes the faults of its calls."""
 
         def watched(call: Callable[[], T], /) -> Deferred[T]:
-            return run(call).addBoth(self._note_faults, part)
+            if not self._open[part]:
+                self._moved_at[part] = self._seconds()
+            self._open[part] += 1
+            # If the caller gives up, only `done` is cancelled. The call is still in the queue.
+            done: Deferred[T] = Deferred()
+            run(call).addBoth(self._note_faults, part).chainDeferred(done)
+            return done
 
         return watched
+
+    def guard(self, part: str, run: Run) -> Run:
+        """Return what `watch` does. While the part hangs, further calls fail with `NotReady`.
+
+        They would keep their data in memory for as long as the disk hangs.
+        """
+        watched = self.watch(part, run)
+
+        def guarded(call: Callable[[], T], /) -> Deferred[T]:
+            return fail(NotReady(SILENT)) if self.is_silent(part, HANGS_S) else watched(call)
+
+        return guarded
+
+    def is_silent(self, part: str, seconds: float) -> bool:
+        """Return True if a part has calls, and has ended none for so many seconds."""
+        return self._open[part] > 0 and self._seconds() - self._moved_at[part] >= seconds
 
     def note(self, part: str, fault: StorageFault) -> None:
         """Note that a part of the disk could not do its work."""
@@ -119,6 +150,8 @@ class DiskHealth:
         return self._restored if at is not None and self._seconds() - at <= RESTORED_S else 0
 
     def _note_faults(self, result: T, part: str) -> T:
+        self._open[part] -= 1
+        self._moved_at[part] = self._seconds()
         outcomes: Sequence[object] = result if isinstance(result, list) else ()
         if isinstance(result, Failure):
             outcomes = (result.value,)

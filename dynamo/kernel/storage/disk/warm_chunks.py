@@ -9,6 +9,7 @@ whole chunk, because more of it will be wanted.
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from collections import OrderedDict
@@ -32,6 +33,7 @@ class WarmChunks:
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
         self._opened: OrderedDict[bytes, float] = OrderedDict()
+        self._is_possible = CAN_READ_AT_ONCE
 
     def note(self, digest: bytes) -> None:
         """Note that the file of a chunk was open just now."""
@@ -43,7 +45,7 @@ class WarmChunks:
     def has(self, digest: bytes) -> bool:
         """Return True if the file of a chunk was open a moment ago."""
         opened = self._opened.get(digest)
-        return CAN_READ_AT_ONCE and opened is not None and 0 <= self._seconds() - opened < WARM_S
+        return self._is_possible and opened is not None and 0 <= self._seconds() - opened < WARM_S
 
     def read(self, path: str, digest: bytes, start: int, stop: int) -> bytes | None:
         """Return a verified range of a warm chunk. None means that it is damaged or on the disk."""
@@ -53,7 +55,9 @@ class WarmChunks:
                 found = chunk_files.read_range(handle, digest, start, stop, _from_memory)
             finally:
                 os.close(handle)
-        except OSError:
+        except OSError as error:
+            # On NFS and FUSE even the opening asks a server, which may hang.
+            self._is_possible &= error.errno != errno.EOPNOTSUPP
             return None
         self.note(digest)
         return found

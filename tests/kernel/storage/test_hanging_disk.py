@@ -1,0 +1,59 @@
+"""A disk that hangs gets no more work than it has, and works again when it answers."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from dynamo.errors import NotReady, StorageFault
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.health import HANGS_S, DiskHealth
+from dynamo.sim.world.memory_engine import MemoryEngine
+from tests.support.disk import now
+
+
+class Threads:
+    """Threads whose calls end when the test says so."""
+
+    def __init__(self) -> None:
+        self.clock, self.calls = Clock(), list[Deferred[Any]]()
+        self.health = DiskHealth(self.clock.seconds)
+
+    def run(self, call: Any) -> Deferred[Any]:
+        self.calls.append(Deferred().addCallback(lambda _: call()))
+        return self.calls[-1]
+
+
+def test_calls_are_refused_while_none_ends_although_its_caller_has_given_up() -> None:
+    threads = Threads()
+    run = threads.health.guard("chunks", threads.run)
+    threads.clock.advance(HANGS_S)  # An idle disk does not hang.
+    run(int).addErrback(lambda _: None).cancel()
+    run(int)
+    threads.clock.advance(HANGS_S)
+    with pytest.raises(NotReady):
+        now(run(int))
+    threads.calls[0].callback(None)
+    run(int)
+    assert len(threads.calls) == 3
+
+
+def test_jobs_are_refused_while_a_commit_hangs() -> None:
+    threads = Threads()
+    committer = GroupCommitter(
+        MemoryEngine(),
+        threads.health.watch("store", threads.run),
+        is_hanging=partial(threads.health.is_silent, "store", 60),
+    )
+    committer.submit(lambda txn: 1)
+    waiting = committer.submit(lambda txn: 2)
+    threads.clock.advance(60)
+    with pytest.raises(StorageFault):
+        now(committer.submit(lambda txn: 3))
+    threads.calls[0].callback(None)
+    threads.calls[1].callback(None)
+    assert now(waiting) == 2
