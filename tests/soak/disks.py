@@ -1,9 +1,9 @@
-"""Checks three nodes with three disks each, of 1, 2 and 4 GiB, while one disk is pulled.
+"""Checks three nodes with three disks each, of 1, 2 and 4 GiB, while disks hang and fail.
 
 The disks are ext4 in sparse files, so this needs root. The room must be at least 0.9 of their sum
-divided by the copies. Clients check every answer, and never try again. Meanwhile one disk fails,
-is named by all nodes, and is replaced. Then another one is removed. The exit status is 1 if a
-request failed, or if anything was written to the mount point of the pulled disk.
+divided by the copies. Clients check every answer, and never try again. Meanwhile one disk hangs
+until all nodes name it. Another one fails, is named, and is replaced. A third one is removed. The
+exit status is 1 if a request failed, or if the pulled or the removed disk's folder is not empty.
 """
 
 from __future__ import annotations
@@ -102,6 +102,14 @@ async def play(cluster: Cluster, disks: dict[str, list[Path]]) -> list[tuple[str
     load, pulled = CheckedLoad(cluster, BUCKETS), disks["n1"][-1]
     load.start()
     await load.more(200)
+    say(f"{(frozen := disks['n2'][-1])} hangs")
+    subprocess.run(["fsfreeze", "--freeze", frozen], check=True)
+    try:
+        await wait_until_named(cluster, frozen)
+        await load.more(200)
+    finally:
+        subprocess.run(["fsfreeze", "--unfreeze", frozen], check=True)
+    await wait_for_disks(cluster, 9)
     say(f"{pulled} is pulled")
     pull(pulled)
     await wait_until_named(cluster, pulled)
@@ -118,6 +126,8 @@ async def play(cluster: Cluster, disks: dict[str, list[Path]]) -> list[tuple[str
     say("Another disk is removed")
     await change(cluster, "n3", remove=disks["n3"][0])
     await wait_for_disks(cluster, 8)
+    left = [name for name in os.listdir(disks["n3"][0]) if name != "lost+found"]
+    found.append(("Files on the removed disk", str(len(left)), not left))
     await load.more(200)
     await load.stop()
     return [*found, (f"Failed requests, of {load.requests}", "0", True)]

@@ -117,7 +117,11 @@ def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -
 
 def _replace(file: Path, content: msgspec.Struct) -> None:
     draft = file.with_name(f"{file.name}.new")
-    write_durably(str(draft), msgspec.json.format(msgspec.json.encode(content)) + b"\n")
-    give_to_owner_of(file.parent, draft)
-    draft.replace(file)
-    sync_directory(str(file.parent))
+    try:
+        write_durably(str(draft), msgspec.json.format(msgspec.json.encode(content)) + b"\n")
+        give_to_owner_of(file.parent, draft)
+        draft.replace(file)
+        sync_directory(str(file.parent))
+    except OSError as error:
+        error.filename = str(file)  # The errors of a write or a sync name no file.
+        raise

@@ -146,6 +146,8 @@ class DiskService:
             stored = await in_thread(partial(folders.read_list, self.data_dir))
             paths = filter(None, (asked.add, "/", str(self.data_dir)))
             seen = {path: await self._look_at(path) for path in paths}
+            if asked.add is not None:
+                await self._refuse_twin(asked.add, seen[asked.add], stored or DiskList())
             draft = _Draft(self.kernel, self.data_dir, asked, stored, seen, coded, load)
             made = await in_thread(draft.make_plan)
             if not asked.dry_run:
@@ -179,6 +181,17 @@ class DiskService:
             raise Refused(
                 "older_members", f"Disks need this release on all nodes. Upgrade {older}."
             )
+
+    async def _refuse_twin(self, folder: str, seen: Sighting, listed: DiskList) -> None:
+        """Raise `Refused` if a folder has the label of a disk that is still in its own place."""
+        for disk in listed.disks:
+            is_elsewhere = is_at(disk, seen) and disk.folder != folder
+            if is_elsewhere and is_at(disk, await self._look_at(disk.folder)):
+                raise Refused(
+                    "bad_folder",
+                    f"{folder} is the disk {disk.folder} under another path, or a copy of it. To "
+                    f"use it in its place, unmount {disk.folder} first.",
+                )
 
     def _look_at(self, folder: str) -> Deferred[Sighting]:
         reactor, seen = self.kernel.env.reactor, Deferred[Sighting]()

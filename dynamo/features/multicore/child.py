@@ -55,6 +55,7 @@ class Child(ProcessProtocol):
 
     _decoder: supervisor_messages.Decoder = attrs.field(factory=supervisor_messages.Decoder)
     _process: Any = None
+    _takes_orders: bool = True
 
     def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
         """Start the process with this code and these descriptors. It waits for `Start`."""
@@ -107,7 +108,7 @@ class Child(ProcessProtocol):
 
     def order(self, order: supervisor_messages.Order) -> None:
         """Send an order, unless the process has it already."""
-        if not (self.has_order(order) or self.end):
+        if self._takes_orders and not (self.has_order(order) or self.end):
             self._orders[type(order)] = order
             self._process.writeToChild(
                 supervisor_messages.ORDERS, supervisor_messages.encode(order)
@@ -124,7 +125,7 @@ class Child(ProcessProtocol):
             return
         has_changed, self.silent_looks = self.is_still, 0
         for report in self._decoder.feed(data):
-            has_changed |= not isinstance(report, supervisor_messages.Pong)
+            has_changed |= not isinstance(report, supervisor_messages.Present)
             if isinstance(report, supervisor_messages.ProcessStatus):
                 self.status = report
             elif isinstance(report, supervisor_messages.CannotStart):
@@ -137,6 +138,10 @@ class Child(ProcessProtocol):
                 self.is_finished = True
         if has_changed:
             self.on_change(self)
+
+    def childConnectionLost(self, childFD: int) -> None:
+        if childFD == supervisor_messages.ORDERS:  # The process is about to end.
+            self._takes_orders = False
 
     def processEnded(self, reason: Failure) -> None:
         self.relay.feed(self.index, b"\n")

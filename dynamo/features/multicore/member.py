@@ -135,8 +135,8 @@ class Member:
         """Carry out an order of the supervisor."""
         if isinstance(order, supervisor_messages.LogFault):
             logging.note_relay_error(order.why)
-        elif isinstance(order, supervisor_messages.Ping):
-            _report(supervisor_messages.Pong())
+        elif isinstance(order, supervisor_messages.RollCall):
+            _report(supervisor_messages.Present())
         elif isinstance(order, supervisor_messages.Stop):
             self._may_stop.callback(None)
         elif isinstance(order, supervisor_messages.DiskNews):

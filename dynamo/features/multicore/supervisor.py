@@ -315,7 +315,7 @@ class HostSupervisor(Service):
                 continue  # It may have to rebuild a large store.
             child.order(supervisor_messages.LogFault(logging.write_error()))
             if not child.silent_looks:
-                child.order(supervisor_messages.Ping(self._looks))
+                child.order(supervisor_messages.RollCall(self._looks))
             child.silent_looks += 1
             if child.silent_looks == STILL_LOOKS:
                 self._steer()

@@ -77,8 +77,8 @@ class Listen:
 
 
 @attrs.frozen
-class Ping:
-    """The order to send a `Pong`."""
+class RollCall:
+    """The order to answer with `Present`."""
 
     number: int
 
@@ -128,7 +128,7 @@ class Left:
 
 
 @attrs.frozen
-class Pong:
+class Present:
     """The process does not stand still."""
 
 
@@ -142,8 +142,8 @@ class Finished:
     """The process stops, and has answered its last client."""
 
 
-Order = Start | DiskNews | Retire | Listen | Ping | LogFault | Stop
-Report = ProcessStatus | CannotStart | Left | Pong | Closed | Finished
+Order = Start | DiskNews | Retire | Listen | RollCall | LogFault | Stop
+Report = ProcessStatus | CannotStart | Left | Present | Closed | Finished
 
 
 def encode(message: Order | Report) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 from types import SimpleNamespace
@@ -91,6 +92,16 @@ def test_a_new_disk_adds_its_room_and_a_dry_run_leaves_no_trace(
     assert (os.listdir(folder), len(states(machine))) == ([], 2)
     change(machine, add=folder)
     assert (os.listdir(folder), states(machine)[2]) == ([folders.LABEL], ("c", "stays", 3))
+
+
+def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -> None:
+    copy = machine.mount("copy")
+    shutil.copytree(small, copy, dirs_exist_ok=True)
+    with pytest.raises(Refused, match="under another path, or a copy"):
+        change(machine, add=copy)
+    machine.unmount("a")
+    change(machine, add=copy)
+    assert states(machine)[0] == ("copy", "stays", 1)
 
 
 def test_a_change_that_shrinks_the_room_says_so(machine: Machine, small: str) -> None:

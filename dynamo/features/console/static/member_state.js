@@ -9,7 +9,7 @@ const RANKS = ["away", "silent", "partial", "slow", "full", "restoring", "joinin
 /** Return how many processes of a node do not answer. A node with only one lists none. */
 const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
 
-const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk"};
+const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hangs"};
 
 /** Return how a member is slow, or undefined if it is not. */
 const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
