@@ -110,6 +110,7 @@ async def play(cluster: Cluster, disks: dict[str, list[Path]]) -> list[tuple[str
     finally:
         subprocess.run(["fsfreeze", "--unfreeze", frozen], check=True)
     await wait_for_disks(cluster, 9)
+    await cluster.no_hints(WAIT_S)  # Until then, some files would lack two of their copies.
     say(f"{pulled} is pulled")
     pull(pulled)
     await wait_until_named(cluster, pulled)

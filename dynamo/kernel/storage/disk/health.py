@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
@@ -74,7 +74,7 @@ class DiskHealth:
                 self._moved_at[part] = self._seconds()
             self._open[part] += 1
             # If the caller gives up, only `done` is cancelled. The call is still in the queue.
-            done: Deferred[T] = Deferred()
+            done: Deferred[Any] = Deferred()
             run(call).addBoth(self._note_faults, part).chainDeferred(done)
             return done
 
