@@ -305,6 +305,13 @@ def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
     assert result.stdout.startswith("demo: n1 is not ready. 1 of 2 needed nodes are up.")
 
 
+def test_status_does_not_call_a_node_well_whose_only_disk_hangs(store: ScriptedNode) -> None:
+    store.members.append(member("n2"))
+    store.problems = [{**SHORT, "code": "disk_hangs", "about": "n2"}]
+    lines = run_command("status", url=store.url).stdout.splitlines()
+    assert [line.split()[2:4] for line in lines if line.startswith("n2 ")] == [["disk", "hangs"]]
+
+
 def test_status_shows_a_slow_node_beside_the_others_with_their_times(store: ScriptedNode) -> None:
     store.members[0] |= {"round_trip": None, "sync": 0.0021, "p99": 0.31}
     store.members.append(member("n2", round_trip=0.28, sync=None, p99=1.24))
