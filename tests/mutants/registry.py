@@ -35,6 +35,7 @@ from tests.mutants import (
     of_quorums,
     of_records,
     of_rings,
+    of_stalls,
     of_storage,
     of_tries,
 )
@@ -44,6 +45,7 @@ from tests.mutants.stories import STORIES, goes_right
 _MODULES = (
     of_records,
     of_dots,
+    of_stalls,
     of_quorums,
     of_storage,
     of_tries,
@@ -64,6 +66,7 @@ SITUATIONS = {
     **of_disks.SITUATIONS_OF,
     **of_codes.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
+    **of_stalls.SITUATIONS_OF,
     **of_tries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},
 }

@@ -48,6 +48,10 @@ class OwnWrite:
 
     txn: Transaction | None = None
     signer: str = ""
+    is_closed: bool = False
+    """True if its job may make no record any more. A full disk runs some jobs a second time, and
+    they could then take the dot of a write that has gone on."""
+
     has_gone_on: bool = False
 
 
@@ -81,7 +85,7 @@ class OwnWrites:
     def note_record(self, write: OwnWrite, txn: Transaction, record: Record, signer: str) -> None:
         """Take the record from the job of a write, or raise to undo it. This runs in the commit."""
         with self._lock:
-            if write.has_gone_on:
+            if write.is_closed:
                 raise DiskStalls
             write.record, write.txn, write.signer, self._txn = record, txn, signer, txn
 
@@ -91,7 +95,7 @@ class OwnWrites:
         if write.has_gone_on:
             self._gone_on -= 1
             if isinstance(outcome, Failure) and write.record is not None:
-                self.reserver.records.spent_actor = write.signer
+                self.reserver.records.spend_epoch()
         elif isinstance(outcome, Failure):
             write.spread.give_up(outcome)
         else:
@@ -119,6 +123,8 @@ class OwnWrites:
                 if write.record is None
                 or (write.txn is self._txn and write.signer == signer and reserver.keep_marker())
             ]
+            for write in self._waiting:
+                write.is_closed = True
             for write in going:
                 write.has_gone_on = True
                 del self._waiting[write]

@@ -2,41 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.storage.disk.engine import Job, Transaction
+from dynamo.kernel.coordinator.own_writes import DiskStalls, OwnWrite, OwnWrites
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import actor_epochs
 from tests.support.cluster import TestCluster
-
-
-class HangingSync:
-    """Lets the next commit of n1 run its jobs, and then wait for a sync that the test ends."""
-
-    def __init__(self, cluster: TestCluster) -> None:
-        self._committer = committer = cluster.nodes["n1"].records.committer
-        self._run, committer._run = committer._run, self._hang
-        self._engine, self._synced = committer._engine, Deferred[Any]()
-
-    def _hang(self, commit: Callable[[], Any]) -> Deferred[Any]:
-        self._committer._run, self._committer._engine = self._run, self
-        commit()
-        self._committer._engine = self._engine
-        return self._synced
-
-    def commit(self, jobs: Sequence[Job]) -> None:
-        def run_and_undo(txn: Transaction) -> None:
-            for job in jobs:
-                job(txn)
-            raise StorageFault("The sync has not ended.")
-
-        self._engine.commit([run_and_undo])
-
-    def fail(self) -> None:
-        self._synced.errback(StorageFault("The disk has given up."))
+from tests.support.hanging_sync import HangingSync
 
 
 @pytest.fixture
@@ -44,6 +20,10 @@ def cluster() -> TestCluster:
     made = TestCluster(3)
     made.wait(made.nodes["n1"].kernel.replica.reserver.ready())
     return made
+
+
+def refuse(txn: Transaction) -> None:
+    raise StorageFault("The disk still fails.")
 
 
 def wake(cluster: TestCluster) -> None:
@@ -77,15 +57,17 @@ def test_the_only_owner_of_a_file_waits_for_its_slow_disk() -> None:
     assert cluster.bodies(owner, "key") == [b"body"]
 
 
-@pytest.mark.parametrize("end", ["crash", "stop", "fault"])
+@pytest.mark.parametrize("end", ["crash", "stop", "fault", "crash and fault"])
 def test_a_dot_that_was_sent_and_never_reached_the_disk_is_not_used_again(
-    cluster: TestCluster, end: str
+    cluster: TestCluster, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync = HangingSync(cluster)
     cluster.put("n1", "key", b"first")
     assert cluster.nodes["n2"].held("key").context == {"n1": 1}
     cluster.nodes["n1"].records.committer._queue.clear()  # Its own copy is refused too.
-    if end != "crash":
+    if end == "crash and fault":
+        monkeypatch.setattr(actor_epochs, "resume_actor_epoch", refuse)
+    elif end != "crash":
         sync.fail()
     if end == "stop":
         cluster.wait(cluster.nodes["n1"].kernel.replica.reserver.close())
@@ -102,3 +84,27 @@ def test_a_record_is_not_sent_early_without_the_marker() -> None:
     cluster.begin(cluster.put_later("n1", "key"))
     cluster.pass_time(5)
     assert not cluster.nodes["n2"].held("key").has_history()
+
+
+def test_a_record_is_not_sent_early_once_a_stop_removes_the_marker(cluster: TestCluster) -> None:
+    HangingSync(cluster)
+    cluster.begin(cluster.put_later("n1", "key"))
+    cluster.pass_time(0.2)
+    cluster.nodes["n1"].kernel.replica.reserver.close()
+    cluster.pass_time(2)
+    assert not cluster.nodes["n2"].held("key").has_history()
+
+
+def test_a_job_that_a_full_disk_runs_again_takes_no_dot_that_was_sent(cluster: TestCluster) -> None:
+    """The second write was signed in an epoch that the failed commit had begun."""
+    node, sent = cluster.nodes["n1"], []
+    writes = OwnWrites(node.kernel.replica.reserver, cluster.schedule)
+    first, second = (OwnWrite(SimpleNamespace(start=sent.append)) for _ in range(2))
+    txn, record = object(), Record({"n1": 1})
+    for write, signer in ((first, "n1"), (second, "n1~1~2")):
+        writes.watch(write)
+        writes.note_record(write, txn, record, signer)
+    cluster.schedule.run_while(lambda: not sent, cluster.schedule.now + 5)
+    assert (first.has_gone_on, second.has_gone_on) == (True, False)
+    with pytest.raises(DiskStalls):
+        writes.note_record(second, object(), record, "n1")

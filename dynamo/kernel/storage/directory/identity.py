@@ -15,7 +15,7 @@ from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
-from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_reader import RecordReader
@@ -99,8 +99,9 @@ def notice_copy(engine: Engine, where: str | os.PathLike[str], rng: Random) -> b
         if moved:
             actor_epochs.start_actor_epoch(txn, actor_epoch)
 
-    engine.commit([frees_space(job)])
+    outcomes = engine.commit([frees_space(job)])
     if moved:
+        sole_outcome(outcomes)  # Without the new epoch, this node must not start.
         log.warn(
             "The data directory {where} was copied or moved. If a node still runs on the original, "
             "stop one of the two. This node marks its writes with a new actor name from now on.",

@@ -59,12 +59,12 @@ _U64 = struct.Struct(">Q")
 
 def current_actor(view: View, actor: str) -> str:
     """Return the actor name that the next dot gets. `actor` is the node's own, without an epoch."""
-    return actor if _epoch_number(view) == 1 else actor_epoch_of(view, actor)
+    return actor if epoch_number(view) == 1 else actor_epoch_of(view, actor)
 
 
 def actor_epoch_of(view: View, actor: str) -> str:
     """Return the present epoch's full name, such as `n1~1~1`. Reserved dots extend this name."""
-    return f"{actor if '~' in actor else actor + '~1'}~{_epoch_number(view)}"
+    return f"{actor if '~' in actor else actor + '~1'}~{epoch_number(view)}"
 
 
 def highest_counter(view: View, actor: str, context: Context) -> int:
@@ -123,7 +123,7 @@ def next_signature(txn: Transaction, actor: str, *claimed: Context) -> Signature
 
 
 def next_actor_epoch(txn: Transaction) -> None:
-    write_fact(txn, ACTOR_EPOCH, _U64.pack(_epoch_number(txn) + 1))
+    write_fact(txn, ACTOR_EPOCH, _U64.pack(epoch_number(txn) + 1))
 
 
 def note_departure(txn: Transaction, actor: str, record: Record) -> None:
@@ -158,7 +158,7 @@ def note_lost_record(txn: Transaction) -> None:
 
 def request_recount(txn: Transaction) -> None:
     """Let the next start count references and sizes again."""
-    write_fact(txn, DOUBTFUL, _U64.pack(_epoch_number(txn)))
+    write_fact(txn, DOUBTFUL, _U64.pack(epoch_number(txn)))
 
 
 def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
@@ -190,6 +190,6 @@ def note_purged(txn: Transaction, actor: str, record: Record) -> None:
     write_fact(txn, FLOOR, _FLOOR.pack(counter, stamp) + name.encode())
 
 
-def _epoch_number(view: View) -> int:
+def epoch_number(view: View) -> int:
     held = read_fact(view, ACTOR_EPOCH)
     return 1 if held is None else int(_U64.unpack(held)[0])

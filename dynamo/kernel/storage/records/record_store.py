@@ -108,13 +108,13 @@ class RecordStore(RecordReader):
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
-    spent_actor: str = attrs.field(default="", init=False)
-    """A name under which this node has sent a dot that its disk has not taken, or ""."""
-
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
     removing: list[Sequence[bytes]] = attrs.field(factory=list, init=False)
     """The groups of chunks that may be leaving the disk at this very moment."""
+
+    _spent_epoch: int = attrs.field(default=0, init=False)
+    """An actor epoch in which this node may have sent a dot that its disk has not taken, or 0."""
 
     _summary: CommitSummary = attrs.field(init=False)
 
@@ -175,8 +175,7 @@ class RecordStore(RecordReader):
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             if bucket_id in self.buckets.gone:
                 raise NoSuchBucket(self.buckets.gone[bucket_id])
-            if self.spent_actor and self.spent_actor == actor_epochs.current_actor(txn, actor):
-                actor_epochs.next_actor_epoch(txn)
+            self.leave_spent_epoch(txn)
             known = old = load_for_write(txn, effects, table, bucket_id, key)
             other = load_for_write(txn, effects, beside, bucket_id, key)
             if other.has_history():
@@ -360,10 +359,20 @@ class RecordStore(RecordReader):
     # Commits.
 
     def resume(self) -> None:
-        """Start a new actor epoch if the last process stopped while dots were reserved for other
-        nodes' writes. Call this when the node starts."""
+        """Start a new actor epoch if the last process may have sent dots that are not on this disk.
+        Call this when the node starts."""
         if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:
+            self.spend_epoch()  # The commit may fail, and the node still serves.
             self.engine.commit([frees_space(actor_epochs.resume_actor_epoch)])
+
+    def spend_epoch(self) -> None:
+        """Give no more dots in the actor epoch that is on the disk."""
+        self._spent_epoch = actor_epochs.epoch_number(self.engine.view())
+
+    def leave_spent_epoch(self, txn: Transaction) -> None:
+        """Start a new actor epoch if the present one is spent. Call this before a dot is given."""
+        if self._spent_epoch and self._spent_epoch == actor_epochs.epoch_number(txn):
+            actor_epochs.next_actor_epoch(txn)
 
     def submit_versions(
         self,

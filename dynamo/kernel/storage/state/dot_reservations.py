@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.reservations import OPEN_MAX, Reservations
+from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import ReserveReply
@@ -58,10 +59,12 @@ class DotReserver:
         """Return a Deferred that fires when the marker is on disk, so that dots may be reserved."""
         if self._marked:
             return succeed(None)
-        marked = self.records.submit(
-            lambda txn, _: actor_epochs.note_open_dots(txn), frees_space=True
-        )
-        return marked.addCallback(self._mark)
+
+        def job(txn: Transaction, _: object) -> None:
+            self.records.leave_spent_epoch(txn)
+            actor_epochs.note_open_dots(txn)
+
+        return self.records.submit(job, frees_space=True).addCallback(self._mark)
 
     def keep_marker(self) -> bool:
         """Return True if the marker is on disk. It then stays, also at a stop."""
@@ -156,6 +159,7 @@ class DotReserver:
         """Remove the marker if no dot is reserved. The next process then keeps this actor epoch."""
         if not self._marked or self._keeps_marker or self.reservations:
             return succeed(None)
+        self._marked = False
         return self.records.submit(
             lambda txn, _: actor_epochs.note_no_open_dots(txn), frees_space=True
         )

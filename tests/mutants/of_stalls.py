@@ -1,0 +1,48 @@
+"""Mutants of writes that go on while the disk of their entry node stalls."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.mutants.patch import Edit, Mutant
+from tests.support.cluster import TestCluster
+from tests.support.hanging_sync import HangingSync
+
+WRITES = "dynamo.kernel.coordinator.own_writes:OwnWrites"
+
+MUTANTS = (
+    Mutant(
+        "sent-dot-outlives-its-commit",
+        "After a commit has failed, a node gives out the dots again that it has sent from it.",
+        ("I1", "I5"),
+        (Edit(f"{WRITES}.end", "self.reserver.records.spend_epoch()", "pass"),),
+    ),
+    Mutant(
+        "sent-dot-outlives-a-stop",
+        "A node removes its marker at a stop, although it has sent dots that its disk lacks.",
+        ("I1", "I5"),
+        (Edit(f"{WRITES}._go_on", "reserver.keep_marker()", "True"),),
+    ),
+)
+
+
+def _next_write_is_kept(*, stops: bool) -> bool:
+    """A record is sent, and its commit fails. The same node then takes a second write."""
+    cluster = TestCluster(3)
+    node = cluster.nodes["n1"]
+    cluster.wait(node.kernel.replica.reserver.ready())
+    sync = HangingSync(cluster)
+    cluster.put("n1", "key", b"first")
+    node.records.committer._queue.clear()  # Its own copy is refused too.
+    sync.fail()
+    if stops:
+        cluster.wait(node.kernel.replica.reserver.close())
+        cluster.restart("n1")
+    cluster.put("n1", "key", b"second", context={})
+    return b"second" in cluster.bodies("n2", "key")
+
+
+SITUATIONS_OF = {
+    "sent-dot-outlives-its-commit": partial(_next_write_is_kept, stops=False),
+    "sent-dot-outlives-a-stop": partial(_next_write_is_kept, stops=True),
+}
