@@ -217,6 +217,8 @@ async def test_a_node_with_an_emptied_disk_issues_dots_under_a_new_actor_name(
     path = "/v1/buckets/wiped/objects"
     for i in range(20):
         assert (await cluster.ask("n1", "PUT", f"{path}/{i}?w=3", b"%d" % i)).status == 200
+    before = (await cluster.replicas("n2", "wiped", "0"))["n2"]["context"]
+    assert "n1~2" not in before
     cluster["n1"].kill()
     shutil.rmtree(cluster["n1"].data_dir)
     cluster["n1"].start()
@@ -228,7 +230,7 @@ async def test_a_node_with_an_emptied_disk_issues_dots_under_a_new_actor_name(
     assert made.json()["node"] == "n1"
     assert {a for clock in made.json()["vector_clocks"].values() for a in clock} == {"n1~2"}
     held = (await cluster.replicas("n2", "wiped", "0"))["n2"]
-    assert held["context"] == {"n1": 1}
+    assert held["context"] == before
 
 
 def test_a_node_writes_only_its_data_directory_and_its_log(cluster: Cluster) -> None:

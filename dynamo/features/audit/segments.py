@@ -32,8 +32,8 @@ SEGMENTS_MIN = 4
 BLOCK_BYTES = 4096
 """The least room that a file takes."""
 
-_DROPPED = "{}.dropped"
-"""The name of an empty file that says that the oldest segments of a kind are gone."""
+_DROPPED = re.compile(r"([a-z]+)-([0-9]{16})\.dropped")
+"""The name of an empty file that says up to which number entries of a kind are gone."""
 
 _NAME = re.compile(r"([a-z]+)-([0-9]{16})(?:-([1-9][0-9]?))?\.log")
 _decode = msgspec.json.Decoder(AuditEntry).decode
@@ -100,10 +100,10 @@ class Segments:
         return found
 
     def beginnings(self) -> dict[Kind, int]:
-        """Return the lowest number that is kept, for each kind that has lost older entries."""
+        """Return the number from which all are kept, for each kind that has lost older entries."""
         sizes = self.folder.sizes() if self._is_first else {}
-        cut = ((kind, _series(sizes, kind)) for kind in SHARES if _DROPPED.format(kind) in sizes)
-        return {kind: series[0][0] for kind, series in cut if series}
+        marks = ((kind, _series(sizes, kind, _DROPPED)) for kind in SHARES)
+        return {kind: dropped[-1][0] + 1 for kind, dropped in marks if dropped}
 
     @property
     def _is_first(self) -> bool:
@@ -135,12 +135,20 @@ class Segments:
         if self.folder.free_bytes() < RESERVE_BYTES:
             # The store needs the rest of the disk, so that clients can delete files.
             room = min(room, max(used, SEGMENTS_MIN * needed))
-        for name, size in taken.items():
+        if used + needed <= room:
+            return
+        marks = _series(sizes, kind, _DROPPED)
+        # The segment of a quiet process may have begun long ago, and still have new entries.
+        for last, name in sorted((self._last(name, sizes[name]), name) for name in taken):
             if used + needed <= room:
                 break
+            if not marks or last > marks[-1][0]:
+                marks.append((last, f"{kind}-{last:016d}.dropped"))
+                self.folder.append(marks[-1][1], b"")
             self.folder.remove(name)
-            self.folder.append(_DROPPED.format(kind), b"")
-            used -= size
+            used -= taken[name]
+        for _, name in marks[:-1]:
+            self.folder.remove(name)
 
     def _last(self, name: str, size: int) -> int:
         """Return the number of a segment's last entry, 0 if it has none."""
@@ -150,9 +158,11 @@ class Segments:
         return 0
 
 
-def _series(names: Iterable[str], kind: Kind) -> list[tuple[int, str]]:
-    """Return the first number and the name of each segment of a kind, the oldest first."""
-    found = filter(None, map(_NAME.fullmatch, names))
+def _series(
+    names: Iterable[str], kind: Kind, pattern: re.Pattern[str] = _NAME
+) -> list[tuple[int, str]]:
+    """Return the number and the name of each segment or mark of a kind, the lowest first."""
+    found = filter(None, map(pattern.fullmatch, names))
     return sorted((int(each[2]), each[0]) for each in found if each[1] == kind)
 
 

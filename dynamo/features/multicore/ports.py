@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -48,9 +47,9 @@ class Lanes:
             handles.append(made.fileno())
 
     def shut(self) -> None:
-        """Refuse new connections, also if a process that hangs still has the sockets."""
+        """Refuse connections until a process listens anew, also if one that hangs has the lanes."""
         for each in self._sockets:
-            with suppress(OSError):  # Nobody has listened.
+            if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 each.shutdown(socket.SHUT_RD)
 
     def close(self) -> None:

@@ -45,6 +45,9 @@ LOOK_S = 0.5
 """Seconds between two looks at whether the processes answer. Silence is counted in looks, and not
 in seconds, because the whole machine may have slept."""
 
+UNSERVED_LOOKS = 6
+"""Looks without a started process after which clients are refused, so that they try elsewhere."""
+
 STOP_S = 15.0
 """Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
 
@@ -70,7 +73,8 @@ class HostSupervisor(Service):
         self._held: set[int] = set()
         """The indexes of the processes that must not start now, for a pause or for good."""
         self._lanes = ports.Lanes(roster.count_lanes())
-        self._looks = 0
+        self._looks = self._last_served = 0
+        """The number of looks, and that of the last one at which a process had started."""
         self._token = secrets.token_hex(8)
         self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
@@ -105,6 +109,7 @@ class HostSupervisor(Service):
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
         self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
+        self._later("look", LOOK_S, self._look)
         self._steer()
         return stopped
 
@@ -313,19 +318,25 @@ class HostSupervisor(Service):
         for child in list(self._children.values()):
             if child.status is None:
                 continue  # It may have to rebuild a large store.
+            self._last_served = self._looks
             child.order(supervisor_messages.LogFault(logging.write_error()))
             if not child.silent_looks:
                 child.order(supervisor_messages.RollCall(self._looks))
             child.silent_looks += 1
             if child.silent_looks == STILL_LOOKS:
                 self._steer()
-            elif child.silent_looks == round(self._roster.patience_s / LOOK_S):
-                log.error(
-                    "{process} has hung for {seconds:g} s, so it is killed.",
-                    process=self._roster.describe(child.index),
-                    seconds=self._roster.patience_s,
-                )
-                child.signal(signal.SIGKILL)
+            elif self.running:
+                self._kill_if_hung(child)
+        if self._looks == self._last_served + UNSERVED_LOOKS:
+            self._lanes.shut()
+
+    def _kill_if_hung(self, child: Child) -> None:
+        """A disk's process is killed sooner, but only if its clients can go to another one."""
+        seconds = child.silent_looks * LOOK_S
+        if seconds == Roster.patience_s or (seconds == self._roster.patience_s and self._entries()):
+            text = "{process} has hung for {seconds:g} s, so it is killed."
+            log.error(text, process=self._roster.describe(child.index), seconds=seconds)
+            child.signal(signal.SIGKILL)
 
     def _kill_all(self) -> None:
         for child in self._children.values():

@@ -25,7 +25,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import StorageFault, StorageFull
+from dynamo.errors import NotReady, StorageFault, StorageFull
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
@@ -287,9 +287,12 @@ class Scrubber(Task):
         if not digest:
             self._next_part()
             return LOOK_BYTES
-        self._position = ScrubPosition(CHUNKS, b"", digest)
+        before, self._position = self._position, ScrubPosition(CHUNKS, b"", digest)
         try:
             data = await self.records.chunks.read(digest)
+        except NotReady:  # The disk hangs, so this chunk has not been looked at.
+            self._position = before
+            raise
         except StorageFault as error:
             self.corruption_repair.chunk_corrupt(digest, error)
             return LOOK_BYTES

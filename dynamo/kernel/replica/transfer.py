@@ -15,7 +15,7 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import MissingChunks, PeerFault, PeerUnreachable, StorageFault
+from dynamo.errors import MissingChunks, NotReady, PeerFault, PeerUnreachable, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
@@ -65,7 +65,7 @@ async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
     for holder in holders:
         try:
             return await holder.read_chunk(digest)
-        except (StorageFault, PeerFault):
+        except (StorageFault, PeerFault, NotReady):
             continue
     raise MissingChunks((digest,))
 

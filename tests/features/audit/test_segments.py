@@ -87,6 +87,17 @@ def test_the_first_process_finds_the_entries_of_all_and_they_share_the_room() ->
     assert LIMIT / 4 < sum(folder.sizes().values()) <= LIMIT * 0.5
 
 
+def test_a_busy_process_pushes_out_no_newer_entry_of_a_quiet_one() -> None:
+    folder = MemoryFolder()
+    busy, quiet = (Segments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
+    for number in range(1, 4000):
+        (busy if number % 100 else quiet).append([entry(number)])
+    beginning = busy.beginnings()["delete"]
+    kept = [number for number in numbers(busy) if number >= beginning]
+    assert kept == list(range(3999, beginning - 1, -1))
+    assert len(kept) > 100
+
+
 def test_the_log_stops_growing_on_a_full_disk() -> None:
     folder = MemoryFolder(free=0)
     log = Segments(folder, 100 * 1000**2)

@@ -124,7 +124,7 @@ def test_a_claimed_port_takes_the_processes_of_its_host_and_no_other_node() -> N
             ports.Lanes(1).add_port(address)
 
 
-def test_connections_wait_in_a_lane_for_its_next_process_until_the_host_stops() -> None:
+def test_connections_wait_in_a_lane_for_its_next_process_unless_it_is_shut() -> None:
     address = Address("127.0.0.1", *free_ports(1))
     reactor = SimpleNamespace(
         adoptStreamPort=lambda handle, family, _: socket.fromfd(handle, family, 1)
@@ -138,6 +138,11 @@ def test_connections_wait_in_a_lane_for_its_next_process_until_the_host_stops() 
             lanes.shut()
             with pytest.raises(ConnectionRefusedError):
                 socket.create_connection(address)
+        lanes.shut()
+        with listen().ports[0] as third, socket.create_connection(address), third.accept()[0] as c:
+            c.setblocking(False)
+            with pytest.raises(BlockingIOError):  # The connection is open in both directions.
+                c.recv(1)
 
 
 def test_the_log_has_a_line_of_all_processes_once_and_each_error() -> None:

@@ -30,7 +30,7 @@ class Threads:
 
 def test_calls_are_refused_while_none_ends_although_its_caller_has_given_up() -> None:
     threads = Threads()
-    run = threads.health.guard("chunks", threads.run)
+    run = threads.health.guard("chunks", threads.run, 2)
     threads.clock.advance(HANGS_S)  # An idle disk does not hang.
     run(int).addErrback(lambda _: None).cancel()
     run(int)
@@ -40,6 +40,15 @@ def test_calls_are_refused_while_none_ends_although_its_caller_has_given_up() ->
     threads.calls[0].callback(None)
     run(int)
     assert len(threads.calls) == 3
+
+
+def test_one_long_call_leaves_the_other_threads_at_work() -> None:
+    threads = Threads()
+    run = threads.health.guard("chunks", threads.run, 2)
+    run(int)
+    threads.clock.advance(HANGS_S)
+    run(int)
+    assert len(threads.calls) == 2
 
 
 def test_jobs_are_refused_while_a_commit_hangs() -> None:

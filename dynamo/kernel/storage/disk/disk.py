@@ -122,7 +122,7 @@ class LocalDisk:
         self._restored = 0
         self.chunks = FileChunks(
             os.path.join(where, "chunks"),
-            self.health.guard("chunks", self._chunk_threads.run),
+            self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
             reserve_bytes=RESERVE_BYTES,
             warm=WarmChunks(reactor.seconds),
         )

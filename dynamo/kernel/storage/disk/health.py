@@ -80,15 +80,17 @@ class DiskHealth:
 
         return watched
 
-    def guard(self, part: str, run: Run) -> Run:
-        """Return what `watch` does. While the part hangs, further calls fail with `NotReady`.
+    def guard(self, part: str, run: Run, threads: int) -> Run:
+        """Return what `watch` does. While all `threads` hang, further calls fail with `NotReady`.
 
         They would keep their data in memory for as long as the disk hangs.
         """
         watched = self.watch(part, run)
 
         def guarded(call: Callable[[], T], /) -> Deferred[T]:
-            return fail(NotReady(SILENT)) if self.is_silent(part, HANGS_S) else watched(call)
+            if self._open[part] >= threads and self.is_silent(part, HANGS_S):
+                return fail(NotReady(SILENT))
+            return watched(call)
 
         return guarded
 
