@@ -50,6 +50,16 @@ class NodeViews:
             for node in (self.world.hosts[name].node for name in names if name not in away)
         )
 
+    def mistaken(self) -> list[str]:
+        """Return as text each belief of a node that a member is up, although that is gone."""
+        running = self.world.running()
+        return [
+            f"{name} believes that {member.name} is up"
+            for name in running
+            for member in self.world.node(name).view.members()
+            if member.liveness in ("alive", "suspect") and member.name not in running
+        ]
+
     def is_away(self, name: str, other: str) -> bool:
         """Return True if the node `name` believes that the other one is down."""
         node = self.world.hosts[name].node

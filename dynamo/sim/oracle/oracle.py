@@ -241,6 +241,9 @@ class Oracle:
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
             FeedChecks(rest).check(self._clients.readers)
         ExactChecks(rest).check_memo()
+        if not self.world.run_until(lambda: not self._nodes.mistaken(), STEP_S, SETTLE_S):
+            # Tombstones and fragments would wait for that member for ever.
+            self.live.broken("I6", f"At rest, {self._nodes.mistaken()[0]}")
 
     def _look(self) -> None:
         """Update the data of checks that depend on time. This runs every `LOOK_S` seconds."""

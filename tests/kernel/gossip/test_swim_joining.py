@@ -57,6 +57,21 @@ def test_the_last_member_of_a_cluster_can_restart(role: Role, joined: bool) -> N
     assert bed.swim.joined is joined
 
 
+@pytest.mark.parametrize("role", Role)
+def test_a_node_learns_that_a_member_has_left_while_it_was_down(role: Role) -> None:
+    """Until then it takes each member on its disk to be up, and every purge waits for that one."""
+    bed = newcomer(incarnation=7, remembered=(record("b", 2),))
+    effects = bed.exchange(record("herald"), record("b", 3, Liveness.LEFT, role=role), asked="s:1")
+    assert ("left", "b") in events(effects)
+    assert ("suspected", "b") not in events(bed.run(LAN.remember_patience + 1))
+
+
+def test_old_news_about_a_member_on_the_disk_does_not_hide_it() -> None:
+    bed = newcomer(incarnation=7, remembered=(record("b", 5),))
+    bed.exchange(record("herald"), record("b", 3, Liveness.LEFT, role=Role.LEAVING), asked="s:1")
+    assert ("suspected", "b") in events(bed.run(LAN.remember_patience))
+
+
 def test_a_node_recognises_itself_behind_a_seed_address() -> None:
     """The seed `localhost` may be this node or not. Only the answer shows it
     (alertmanager#1449)."""

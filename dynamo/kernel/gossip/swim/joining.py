@@ -199,10 +199,8 @@ class Joiner:
     def _add_unmentioned(self) -> None:
         """Add the members known from disk that no other node has mentioned since the start. Those
         that were up are suspected."""
-        for name in sorted(self._table.remembered):
-            if self._table.get(name) is None:
-                self._liveness.remember(self._table.remembered[name])
-        self._table.remembered.clear()
+        for _, member in sorted(self._table.remembered.items()):
+            self._liveness.remember(member)
 
     def meet(self, origin: MemberId, sender: str) -> None:
         """Ask the sender of a message for a full exchange, because it or its incarnation is
@@ -263,7 +261,6 @@ class Joiner:
                 self._local.add_count("bad_member")
             elif is_trusted or counts(member):
                 self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
-                self._table.remembered.pop(member.name, None)
 
     def _is_known(self, address: str) -> bool:
         """Return True if this node knows the address from its seeds, its disk or its members."""

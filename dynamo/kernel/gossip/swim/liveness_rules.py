@@ -148,8 +148,11 @@ class LivenessRules:
         if len(self._table) >= MEMBERS_MAX:
             self._local.add_count("members_full")
             return
-        # A dead or stopped member may still own data, so this node has to know it.
-        if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard)):
+        # A dead or stopped member may still own data, so this node has to know it. And it takes a
+        # member that it knows from its disk to be up, until it hears that this one has left.
+        known = self._table.remembered.get(heard.name)
+        is_gone = known is not None and not heard.is_running and heard.order > known.order
+        if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard) or is_gone):
             self._table.put(heard, self._local.now)
             self._local.report_change(_EVENTS[heard.liveness], heard, None, cause)
             self._limit_tombstones(heard)

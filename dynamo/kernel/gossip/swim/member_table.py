@@ -52,7 +52,7 @@ class MemberTable:
         self._running: dict[str, set[str]] = {}
         """The names of the members that are believed to be up, by host."""
         self.remembered: dict[str, MemberRecord] = {}
-        """Members known from disk that no other node has mentioned since the start."""
+        """Members known from disk that have no entry yet. Each of them gets one in the end."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -92,6 +92,7 @@ class MemberTable:
         entry = self._entries.get(member.name)
         if entry is None:
             entry = self._entries[member.name] = Entry(member, now)
+            self.remembered.pop(member.name, None)
             index = self._rng.randrange(len(self._order) + 1)
             self._order.insert(index, member.name)
             # The insertion has moved the next target by one position.
