@@ -4,7 +4,7 @@ A data directory counts its commits, and peers remember the highest number they 
 (`dynamo.kernel.wire.commit_watermarks`). In the handshake at each start they report it. If a peer
 saw a later commit in an earlier start, the disk was reset, for example to a snapshot. Then the node
 does not know which dots it has given out. So it starts a new actor epoch, and copies what it has
-lost from the other owners.
+lost from the other owners. It does the same on a disk that returns after another has replaced it.
 
 If a live member does not answer, the node cannot know. It starts a new actor epoch as a
 precaution. It copies nothing yet, because its disk was most likely never reset. Until the silent
@@ -37,7 +37,7 @@ AGAIN_S = 1.0
 
 WENT_BACK = (
     "The data directory of {name} was reset to an earlier state: it is at commit {commit}, and "
-    "other members have seen later ones."
+    "other members have seen a later state."
 )
 UNKNOWN = (
     "A live member or a seed does not answer, so {name} cannot tell whether its data directory, "

@@ -3,7 +3,8 @@
 A data directory numbers its commits. Each message of a node says after which commit it was sent.
 Peers remember the highest number for each start of the node's process, and tell the node when it
 starts again. If its directory is at a lower commit than that, the directory was rolled back to a
-snapshot or a backup.
+snapshot or a backup. The same holds if the node has run on another directory since, for example
+because its disk was not mounted.
 
 Such a node must not continue with the counters on its disk, because it would give out dots a second
 time (riak_kv issue 679). It also no longer holds all writes that it acknowledged.
@@ -72,11 +73,15 @@ class CommitWatermarks:
 
 
 def was_rolled_back(mine: MessageOrigin, seen: Iterable[MessageOrigin]) -> bool:
-    """Return True if peers saw the directory at a higher commit before this process started.
+    """Return True if peers saw the node in a later state before this process started.
 
-    `mine` has the commit at which this process opened the directory.
+    `mine` has the commit and the incarnation with which this process opened the directory.
     """
-    return any(
-        other.directory == mine.directory and other.boot != mine.boot and other.commit > mine.commit
-        for other in seen
-    )
+    return any(other.boot != mine.boot and _is_later(other, mine) for other in seen)
+
+
+def _is_later(other: MessageOrigin, mine: MessageOrigin) -> bool:
+    if other.directory == mine.directory:
+        return other.commit > mine.commit
+    # A new directory has incarnation 0, and then claims a higher one than the one before it had.
+    return other.incarnation > mine.incarnation > 0

@@ -57,6 +57,13 @@ def test_commits_of_the_running_process_do_not_count() -> None:
     )
 
 
+def test_a_disk_that_returns_after_another_has_replaced_it_was_rolled_back() -> None:
+    old, new = MessageOrigin("n1", 7, "now", 100, 4), MessageOrigin("n1", 8, "before", 3, 5)
+    assert was_rolled_back(old, [new])
+    assert not was_rolled_back(new, [old])
+    assert not was_rolled_back(MessageOrigin("n1", 9, "empty", 0, 0), [old, new])
+
+
 def test_commits_of_another_data_directory_do_not_count() -> None:
     assert not was_rolled_back(
         MessageOrigin("n1", 7, "now", 3), [MessageOrigin("n1", 6, "before", 900)]
