@@ -48,6 +48,15 @@ class Mirror:
         kept = (*self.records.values(), *self.held.values(), *parts)
         return {digest for record in kept for digest in record.chunk_digests()}
 
+    def named_unlike(self, other: Mirror) -> set[bytes]:
+        """Return the digests of the chunks that a row names here, and not in another mirror."""
+        unlike = Mirror(
+            {row: r for row, r in self.records.items() if other.records.get(row) != r},
+            {row: r for row, r in self.held.items() if other.held.get(row) != r},
+        )
+        unlike.fragments = {r: f for r, f in self.fragments.items() if other.fragments.get(r) != f}
+        return unlike.named()
+
     def note_hint(self, row: bytes, there: bool, away: bool) -> None:
         """Record that a commit wrote a hint, or removed it if `there` is False.
 

@@ -426,7 +426,7 @@ class DiskRegistry:
         self._before_loss[name] = old
         old.fragments = before.fragments
         self.coded.reread(name, old, before, view)
-        before.pinned |= old.named() - before.named()
+        before.pinned |= old.named_unlike(before)
         for row in dict.fromkeys((*now.records, *now.held)):
             self.losses.note_put_back(name, row, old.known(row), before.known(row))
         for row in dict.fromkeys((*old.records, *old.held)):

@@ -22,7 +22,8 @@ class SimEngine(DriveReader):
     """The `Engine` of a node, which works on a `Store`.
 
     `room` returns how many more bytes fit, or None if the drive is unlimited. If it returns a
-    negative number, only jobs that free space can be committed, and these only if `has_reserve()`.
+    negative number, only jobs that free space can be committed, and these only if `has_reserve()`
+    or if they change no row.
 
     After `hold`, a commit is only prepared. `settle` makes it visible and durable. Without `hold`,
     this happens at once.
@@ -114,13 +115,13 @@ class SimEngine(DriveReader):
             self.hold()
         growing = not all(map(is_freeing, jobs))
         room = self._room() if growing or not self._has_reserve() else None
-        if room is not None and room < 0:
+        if growing and room is not None and room < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
         outcomes = [transaction.run(job) for job in jobs]
-        if room is not None and transaction.growth() > room:
-            raise StorageFull
         if transaction.changed:
+            if room is not None and (room < 0 or transaction.growth() > room):
+                raise StorageFull
             self.owed = transaction.changes
             if not self._holding:
                 self.settle()

@@ -59,6 +59,8 @@ class TcpEndpoint:
         """True if the kernel has accepted this connection, but the process has not yet."""
         self._was_reset = False
         """True if the `FIN` in the inbox stands for a reset by the far end."""
+        self._was_ended = False
+        """True once the protocol has read the `FIN`."""
         self.disconnecting = False
         self.unread = 0
         """Bytes that have arrived here and that the protocol has not received yet."""
@@ -202,7 +204,7 @@ class TcpEndpoint:
             self.protocol.dataReceived(bytes(what))
 
     def _far_closed(self) -> None:
-        half = IHalfCloseableProtocol(self.protocol, None)
+        half, self._was_ended = IHalfCloseableProtocol(self.protocol, None), True
         if self._was_reset:
             self._lose(ConnectionLost())
         elif half is not None and not self._write_closed:
@@ -241,9 +243,9 @@ class TcpEndpoint:
         At the end of the stream the result is b"".
         """
         if not self._inbox:
-            if self.connected:
-                raise BlockingIOError
-            raise ConnectionResetError
+            if self.connected and self._was_ended:
+                return b""
+            raise BlockingIOError if self.connected else ConnectionResetError
         return b"" if self._inbox[0] is FIN else bytes(self._inbox[0][:size])
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
