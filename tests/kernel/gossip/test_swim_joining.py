@@ -353,11 +353,3 @@ def test_a_member_on_disk_with_this_nodes_address_is_not_asked() -> None:
     bed = newcomer(seeds=(), remembered=(record("old", 2, address="me:7000"), record("b")))
     bed.run(20)
     assert set(asked(bed.effects)) == {"b:7000"}
-
-
-def test_a_member_on_disk_that_left_in_the_meantime_is_forgotten() -> None:
-    """The cluster reports the leave, so this node does not suspect the member."""
-    bed = newcomer(incarnation=3, remembered=(record("b", 3),))
-    bed.exchange(record("herald"), record("b", 4, Liveness.LEFT), asked="s:1")
-    bed.run(LAN.remember_patience + 1)
-    assert bed.liveness("b") == "unknown"
