@@ -196,7 +196,7 @@ class StubNode:
     def get(self, table: str, key: bytes) -> bytes | None:
         return self.meta.get(key)
 
-    def scan(self, table: str, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+    def scan(self, table: str, *bounds: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Return no rows: this node has counted no files."""
         return iter(())
 
