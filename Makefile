@@ -56,7 +56,7 @@ live: $(STAMP)
 		--no-loadscope-reorder -m "not long" --durations=30 $(LIVE)
 
 test-long: $(STAMP) ## the longest tests, and more and new examples for property tests
-	$(BIN)/python -m pytest -m "long or hypothesis" --hypothesis-profile=all
+	$(BIN)/python -m pytest -m "long or hypothesis" --hypothesis-profile=all $(ARGS)
 
 quick: $(STAMP) ## linters, types and the quick tests of the core, in under a minute
 	$(BIN)/ruff check .

@@ -99,6 +99,7 @@ def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> Non
     assert page.text(".ring-card .card-head .dim").startswith("copies on n")
 
 
+@pytest.mark.long
 def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open) -> None:
     cluster = cluster_without(5, "n3")
     page = show(cluster)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.console_server import ConsoleServer
@@ -120,6 +122,7 @@ def test_a_node_of_another_version_offers_to_load_the_page_again(show: Open) -> 
     page.wait("document.querySelector('.notice')?.innerText.startsWith('n1 runs another version')")
 
 
+@pytest.mark.long
 def test_a_thousand_members_are_shown_at_once_and_updated_quickly(show: Open, serve: Serve) -> None:
     """Processor time is measured, because other tests may keep the machine busy."""
     cluster = MadeUpCluster(1000, partitions=65536, zones=10)

@@ -97,6 +97,7 @@ async def test_anti_entropy_finds_a_few_missing_keys_among_many(cluster: Cluster
     assert cluster.tracebacks() == ""
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_node_whose_disk_was_replaced_gets_everything_back(cluster: Cluster) -> None:
     """Nobody has to read the files for this. Large bodies and tombstones come back, too."""

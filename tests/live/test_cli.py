@@ -68,6 +68,7 @@ async def test_files_survive_a_killed_node(cluster: Cluster, tmp_path: Path) -> 
     await dynamo(cluster, "ls", "photos/new", status=3)
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred  # type: ignore[untyped-decorator]
 async def test_wait_ends_when_a_restarted_node_has_everything(cluster: Cluster) -> None:
     await dynamo(cluster, "wait")

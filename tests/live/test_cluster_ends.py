@@ -186,6 +186,7 @@ async def test_a_node_with_a_wrong_secret_cannot_join(tmp_path: Path) -> None:
         await cluster.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_node_with_a_full_disk_can_still_read_and_delete(
     tmp_path: Path, disk: Path

@@ -156,6 +156,7 @@ async def test_clients_of_other_nodes_do_not_notice_a_node_that_hangs(cluster: C
     await holds(cluster, "n3", "hung", load.written)
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_clients_of_other_nodes_do_not_notice_a_restart(cluster: Cluster) -> None:
     """This is how an operator upgrades a node. The node gets everything that it missed."""

@@ -124,6 +124,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     page.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_key_opens_its_files_and_nothing_else(node: Cluster, browser: Browser) -> None:
     key_id, secret = await make_key(node, "album", "read")

@@ -93,6 +93,7 @@ def look_at(page):
     assert [error for error in page.errors if "Failed to load resource" not in error] == []
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_deleted_folder_comes_back(node, browser):
     owner = await Owner(node, BUCKET).begin()
@@ -134,6 +135,7 @@ async def test_a_deleted_folder_comes_back(node, browser):
     page.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, browser):
     owner, name = await Owner(node, "texts").begin(), FOLDER[:-1]

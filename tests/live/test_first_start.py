@@ -46,6 +46,7 @@ def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
         yield one, other
 
 
+@pytest.mark.long
 def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     machines: tuple[Machine, Machine],
 ) -> None:

@@ -146,6 +146,7 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         assert host.log_text().count("serves clients on") == 2
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_path: Path) -> None:
     """A client with a small buffer asks for all files at once. Others leave in the middle."""

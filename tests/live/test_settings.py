@@ -25,6 +25,7 @@ async def test_names_of_nodes_and_clusters_can_have_any_alphabet(tmp_path: Path)
         await cluster.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_node_with_other_cluster_settings_names_the_setting_in_its_log(
     tmp_path: Path,

@@ -106,6 +106,7 @@ async def test_a_node_that_cannot_write_its_log_keeps_serving_and_reports_it(
     assert await cluster["n1"].ended() in (0, -signal.SIGTERM)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("closed", ["at the start", "later"])
 @pytest_twisted.ensureDeferred
 async def test_a_node_keeps_running_when_its_standard_output_is_closed(

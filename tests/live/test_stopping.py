@@ -29,6 +29,7 @@ os.kill(1, signal.{name})
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest_twisted.ensureDeferred
 async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(

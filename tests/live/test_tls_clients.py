@@ -91,6 +91,7 @@ async def tls(tmp_path: Path) -> AsyncIterator[Tls]:
         await made.cluster.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["silent", "idle", "answered"])
 @pytest_twisted.ensureDeferred
 async def test_clients_that_never_close_their_connections_do_not_keep_others_out(

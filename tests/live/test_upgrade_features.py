@@ -166,7 +166,8 @@ async def running(
         await receiver.stopListening()
 
 
-@pytest.mark.parametrize("has_versions", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("has_versions", [True, False])
 @each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
 async def test_feeds_deliveries_and_conditions_go_on_where_they_were(

@@ -107,11 +107,9 @@ def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
     assert explained == {405, *(status for status in told if status >= 400)}
 
 
-@pytest.mark.parametrize("examples", [6, pytest.param(100, marks=pytest.mark.long)])
-def test_schemathesis_finds_no_answer_that_contradicts_the_document(
-    document: Any, examples: int
-) -> None:
-    command = [sys.executable, "-m", "tests.support.conformance", f"--examples={examples}"]
+@pytest.mark.long
+def test_schemathesis_finds_no_answer_that_contradicts_the_document(document: Any) -> None:
+    command = [sys.executable, "-m", "tests.support.conformance", "--examples=100"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     succeeded = set(re.findall(r"^(\w+) (?:2\d\d|303):", done.stdout, re.M))

@@ -61,6 +61,7 @@ def founded(members: int, spare: int = 0) -> World:
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [*FAULTS, *DISK_FAULTS, "pause"])
 def test_buckets_and_keys_change_within_two_seconds_and_the_bad_member_follows(kind: str) -> None:
     run = KeyCluster(1)

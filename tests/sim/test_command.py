@@ -187,6 +187,7 @@ def test_a_fault_that_never_occurred_is_a_failure_from_100_seeds_on() -> None:
 # Worker processes.
 
 
+@pytest.mark.long
 def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     results = list(over_seeds(range(1, 8), 2, square, list, limit=2.0))
     assert sorted(r for r in results if not isinstance(r, Crash)) == [1, 4, 36, 49]

@@ -75,6 +75,7 @@ class Divided:
         assert read(self.world, self.lost, "k") != {b"old"}
 
 
+@pytest.mark.long
 def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
     run = Divided()
     run.cut_off()
@@ -89,6 +90,7 @@ def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
     run.check_strict_read()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("removed", ["", "leaver", "lost"])
 def test_the_old_ring_stays_while_most_owners_do_not_know_the_new_one(removed: str) -> None:
     """They are cut off before they hear that the members agreed on the switch.

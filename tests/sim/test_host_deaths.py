@@ -10,6 +10,7 @@ from dynamo.sim.shell import Cluster, RequestFailed
 KEYS = [f"k{number}" for number in range(20)]
 
 
+@pytest.mark.long
 def test_the_other_hosts_refuse_nothing_when_processes_and_their_host_die_and_return() -> None:
     cluster = Cluster(3, processes=2, cluster={"partitions": 16})
     steps = [

@@ -21,6 +21,7 @@ def problems(cluster: Cluster, at: str) -> list[tuple[str, str]]:
     return [(p["code"], p["says"]) for p in cluster.ask("/v1/problems", at=at)["problems"]]
 
 
+@pytest.mark.long
 def test_each_process_shows_hosts_and_an_order_concerns_all_processes() -> None:
     cluster = start()
     for number in range(8):
@@ -54,6 +55,7 @@ def test_each_process_shows_hosts_and_an_order_concerns_all_processes() -> None:
     assert sum(text.startswith(says) for text in texts(cluster, "n3")) == 1
 
 
+@pytest.mark.long
 def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     cluster = start()
     before = len(texts(cluster, "n1"))
@@ -91,6 +93,7 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     )
 
 
+@pytest.mark.long
 def test_a_host_is_ready_only_when_all_its_processes_have_started() -> None:
     """Otherwise a restart of one node after the other would take two copies of a file away."""
     cluster = start()
@@ -107,6 +110,7 @@ def test_a_host_is_ready_only_when_all_its_processes_have_started() -> None:
     assert cluster.ask("/readyz", at="n2")["status"] == "ready"
 
 
+@pytest.mark.long
 def test_a_host_leaves_through_any_of_its_processes_as_one_node() -> None:
     cluster = start(4)
     before = len(texts(cluster, "n1"))

@@ -84,6 +84,7 @@ def test_a_leave_waits_until_another_owner_has_recovered_its_disk(
     assert world.lost() == []
 
 
+@pytest.mark.long
 def test_a_bucket_keeps_its_copies_while_a_member_recovers_its_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

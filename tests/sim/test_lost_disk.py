@@ -166,6 +166,7 @@ def test_a_node_with_a_wiped_disk_never_reports_a_file_as_missing(world: World) 
     check_whole(world, expected)
 
 
+@pytest.mark.long
 def test_the_time_left_of_a_disk_recovery_is_estimated(world: World) -> None:
     """The estimate is right within 50 % once a quarter of the partitions is complete.
 
@@ -220,6 +221,7 @@ def test_listings_are_complete_while_a_node_recovers_its_disk(world: World) -> N
     assert refilling(world)
 
 
+@pytest.mark.long
 def test_an_interrupted_disk_recovery_continues_after_a_restart(world: World) -> None:
     expected = fill(world)
     lose(world)
@@ -239,6 +241,7 @@ def test_an_interrupted_disk_recovery_continues_after_a_restart(world: World) ->
     assert not refilling(world), "once is enough"
 
 
+@pytest.mark.long
 def test_a_disk_recovery_waits_for_an_owner_that_is_down(world: World) -> None:
     expected = fill(world)
     world.kill("n4")
@@ -255,6 +258,7 @@ def test_a_disk_recovery_waits_for_an_owner_that_is_down(world: World) -> None:
     check_whole(world, expected)
 
 
+@pytest.mark.long
 def test_a_disk_recovery_ends_although_another_owner_is_killed_meanwhile(world: World) -> None:
     expected = fill(world)
     lose(world)
@@ -269,6 +273,7 @@ def test_a_disk_recovery_ends_although_another_owner_is_killed_meanwhile(world: 
     check_whole(world, expected)
 
 
+@pytest.mark.long
 def test_a_write_without_context_replaces_versions_that_its_coordinator_lost(world: World) -> None:
     expected = fill(world)
     lose(world)
@@ -289,6 +294,7 @@ def test_a_write_without_context_replaces_versions_that_its_coordinator_lost(wor
     check_whole(world, expected)
 
 
+@pytest.mark.long
 def test_a_node_with_a_restored_disk_gets_everything_that_it_lost(world: World) -> None:
     put(world, "n1", "first", b"x", w=3)
     world.kill(VICTIM)

@@ -32,6 +32,7 @@ def told(world: World, name: str) -> dict[str, Problem]:
     return {problem.code: problem for problem, _ in world.node(name).self_check.problems()}
 
 
+@pytest.mark.long
 def test_a_dead_node_is_reported_until_it_is_back() -> None:
     """The missing copies are reported, too, and the time since when."""
     world = world_of(4)
@@ -132,6 +133,7 @@ def test_a_node_that_cannot_use_its_folder_says_what_to_do(
         node.startService()
 
 
+@pytest.mark.long
 def test_a_new_node_on_a_full_disk_says_once_why_it_does_not_join() -> None:
     world = world_of()
     world.kill("n3")
@@ -185,6 +187,7 @@ def test_a_file_with_many_versions_is_reported_until_a_client_merges_them() -> N
     assert "many_versions" not in told(cluster.world, "n1")
 
 
+@pytest.mark.long
 def test_hints_that_are_not_delivered_are_reported(monkeypatch: Any) -> None:
     """This takes a minute, because hints for a node that is up are normal for a moment."""
     cluster = Cluster(3, cluster={"partitions": 32, "secret": "s"})

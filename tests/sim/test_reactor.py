@@ -158,6 +158,7 @@ def test_a_connection_from_before_a_power_cut_is_reset_once_the_machine_is_back(
     assert near.ended == "ConnectionLost"
 
 
+@pytest.mark.long
 def test_a_kill_closes_connections_and_a_power_cut_leaves_them_half_open() -> None:
     for end, told in ((lambda b: b.world.kill("n2"), "ConnectionDone"), (cut, "")):
         b = Bench(2)

@@ -35,6 +35,7 @@ def fault(kind: str, *targets: str, at: float = 1.0, amount: float = 0.9) -> Pla
     return PlannedFault(at=at, kind=kind, targets=targets, seconds=30.0, amount=amount)
 
 
+@pytest.mark.long
 def test_nodes_can_join_leave_and_change_their_weight_without_a_violation() -> None:
     done = changed(
         fault("join", "n5", "n6"),
@@ -46,6 +47,7 @@ def test_nodes_can_join_leave_and_change_their_weight_without_a_violation() -> N
     assert done.tally.exercised["I16"] > 0
 
 
+@pytest.mark.long
 def test_a_removed_node_that_comes_back_is_refused() -> None:
     done = changed(fault("remove", "n4", amount=0.1), fault("rejoin", "n5", at=3.0, amount=0.4))
     assert [v.text for v in done.tally.violations] == []

@@ -59,6 +59,7 @@ def refillers(world: World) -> list[str]:
     return [name for name in world.running() if refilling(world, name)]
 
 
+@pytest.mark.long
 def test_a_dead_member_can_be_removed_while_another_recovers_its_disk() -> None:
     world = world_of(1)
     expected = fill(world)
@@ -97,6 +98,7 @@ def test_a_removal_ends_although_all_nodes_are_restarted(apart: float) -> None:
     check(world, expected)
 
 
+@pytest.mark.long
 def test_a_node_that_lost_nothing_does_not_recover_its_disk() -> None:
     """This holds although a peer that could report lost data is silent during the start.
 

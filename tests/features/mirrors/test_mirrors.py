@@ -49,6 +49,7 @@ def put_in_parts(site, key, sizes, **headers):
     return body
 
 
+@pytest.mark.long
 def test_old_and_new_files_arrive_with_all_that_they_have(differing):
     here, there = make_sites(1, 1)
     here.put("old", b"was there", content_type="text/plain", x_amz_tagging="k=a%20b")
@@ -318,6 +319,7 @@ def test_clusters_that_all_write_and_delete_end_equal_and_fall_silent(seed):
     assert all(site.everything() == sites[0].everything() for site in sites)
 
 
+@pytest.mark.long
 def test_a_mirror_goes_on_while_nodes_of_both_clusters_die():
     rng, (here, there) = Random(1), make_sites(3, 3)
     here.mirror_to(there)

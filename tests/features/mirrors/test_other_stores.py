@@ -186,6 +186,7 @@ def test_headers_that_are_not_ascii_keep_their_meaning(kind):
     assert scene.verify() == {}
 
 
+@pytest.mark.long
 def test_uneven_parts_reach_r2_and_even_ones_keep_their_etag():
     scene = Scene(R2)
     first = scene.put_parts("first", 5 * MIB, 5 * MIB + 1)

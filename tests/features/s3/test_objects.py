@@ -258,6 +258,7 @@ def test_a_copy_keeps_or_replaces_metadata(s3: S3Cluster, size: int) -> None:
     assert s3.get("copy").body == BODY * size, "the copy lives on without the original"
 
 
+@pytest.mark.long
 def test_a_copy_can_get_another_checksum(s3: S3Cluster) -> None:
     for size in (1, 2 * MIB):
         s3.put("summed", BODY * size)

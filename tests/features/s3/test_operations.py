@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.lifecycle import s3_operations as lifecycle
 from dynamo.features.mirrors import s3_operations as mirrors
@@ -24,6 +26,7 @@ def test_each_request_has_one_operation_with_an_action_that_policies_know() -> N
         assert op.sub_resources == "&".join(sorted(op.sub_resources.split("&")))
 
 
+@pytest.mark.long
 def test_a_node_without_the_port_does_not_load_the_operations() -> None:
     code = "import sys, dynamo.node.node; sys.exit('dynamo.features.s3.call' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0

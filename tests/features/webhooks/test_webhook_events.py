@@ -225,6 +225,7 @@ def test_a_receiver_that_serves_one_connection_until_it_ends_gets_each_event_onc
     assert (len(store.receiver.posted), store.status()["sent"]) == (30, 30)
 
 
+@pytest.mark.long
 def test_the_senders_of_several_buckets_leave_a_slow_receiver_room() -> None:
     store = Hooked(3)
     work_in_turn(store, 1)

@@ -705,6 +705,7 @@ def begin_copy(body: bytes) -> tuple[TestCluster, str, Deferred[Any]]:
     return cluster, target, copied
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_copy_to_other_owners_may_take_longer_than_other_requests(is_deleted: bool) -> None:
     """It only has to make progress. It also succeeds if its source is deleted meanwhile."""

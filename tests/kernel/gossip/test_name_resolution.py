@@ -122,6 +122,7 @@ def test_a_lookup_that_raises_counts_as_unresolved() -> None:
     assert resolver.now("a..b:1") is None
 
 
+@pytest.mark.long
 def test_remembered_names_and_parallel_lookups_are_limited() -> None:
     """Addresses come from other machines, which may send any number of them."""
     clock = NamedClock()

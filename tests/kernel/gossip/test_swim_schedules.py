@@ -123,6 +123,7 @@ def play(seed: int, count: int, schedule: list[Action]) -> SwimNetwork:
     return net
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=examples(60), deadline=None)
 @given(st.integers(0, 2**16), st.integers(1, 7), actions)

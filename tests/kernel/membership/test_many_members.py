@@ -60,6 +60,7 @@ def test_a_joining_node_costs_a_few_requests_for_each_member() -> None:
         assert 0 < counts[what] <= (layouts + 1) * (n + 1), what
 
 
+@pytest.mark.long
 def test_nodes_that_join_at_once_share_a_few_layouts() -> None:
     """One of them proposes a layout for all. If each proposed its own, each would need a round of
     votes."""

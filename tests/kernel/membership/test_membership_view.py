@@ -315,6 +315,7 @@ def watched(node: TestNode) -> tuple[object, ...]:
     return view.layout.version, [(n, view.is_healthy(n), view.is_doubtful(n)) for n in names]
 
 
+@pytest.mark.long
 def test_the_revision_changes_exactly_when_the_layout_or_a_members_health_changes() -> None:
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3")

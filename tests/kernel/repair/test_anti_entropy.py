@@ -156,6 +156,7 @@ def test_anti_entropy_copies_the_chunks_of_large_bodies(at: str) -> None:
         ]
 
 
+@pytest.mark.long
 def test_an_empty_owner_gets_all_its_records_back() -> None:
     """There are more keys than one answer can list and one step can repair."""
     cluster = TestCluster(3)

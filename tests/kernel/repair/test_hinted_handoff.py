@@ -122,6 +122,7 @@ def test_one_large_file_does_not_hold_up_the_other_hints() -> None:
     assert len(written) < 60, "the chunks of the first pieces are not sent again"
 
 
+@pytest.mark.long
 def test_equal_pieces_of_a_large_file_are_sent_once() -> None:
     cluster = TestCluster(3)
     body = 2 * body_of(20 * CHUNK_BYTES)

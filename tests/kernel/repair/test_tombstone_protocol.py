@@ -81,6 +81,7 @@ class Reaped:
                 self.gone += 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=examples(600))
 @given(STEPS, st.integers(1, 7))
