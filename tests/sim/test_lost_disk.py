@@ -318,6 +318,22 @@ def test_a_node_with_a_restored_disk_gets_everything_that_it_lost(world: World) 
     check_whole(world, expected)
 
 
+def test_a_disk_that_was_away_for_a_while_gets_what_its_replacement_had() -> None:
+    """For example, the node was started once while its disk was not mounted."""
+    world = world_of(1, 3)
+    drive = world.hosts[VICTIM].drive
+    world.kill(VICTIM)
+    old = drive.snapshot()
+    drive.wipe()
+    world.start(VICTIM)
+    world.run_for(5)
+    put(world, "n1", "k", b"new", w=3)
+    world.kill(VICTIM)
+    drive.roll_back(old)
+    world.start(VICTIM)
+    assert world.run_until(lambda: refilling(world), 0.001, 5)
+
+
 def test_the_nodes_of_a_new_cluster_recover_nothing() -> None:
     world = World(3, 5, settings=SETTINGS)
     for name in world.names:
