@@ -116,10 +116,10 @@ class RepairChecks(FinalChecks):
 
     def _judge(self, of: Asked, answer: Response) -> None:
         """Check the owners after a read. If one of them did not answer in time, the read proves
-        nothing."""
+        nothing. Nor does it if an owner has coded the file since, and freed the chunks to copy."""
         registry = self.registry
         counted = answer.header(b"x-dynamo-replicas").split(", ")
-        if not set(hosts_of(of.owners)) <= set(counted):
+        if not set(hosts_of(of.owners)) <= set(counted) or self._was_coded_since(of):
             return
         for owner in of.owners:
             has = registry.mirrors[owner].records.get(of.row, EMPTY)
@@ -132,6 +132,11 @@ class RepairChecks(FinalChecks):
                 f"{of.node} read {registry.told(of.row)} from all owners. Together they knew "
                 f"{describe(of.known)}, but {owner} still has {describe(has)}",
             )
+
+    def _was_coded_since(self, of: Asked) -> bool:
+        whole = {(v.actor, v.counter) for v in of.known.versions if not v.coded}
+        records = [self.registry.mirrors[owner].records.get(of.row, EMPTY) for owner in of.owners]
+        return any(v.coded and (v.actor, v.counter) in whole for r in records for v in r.versions)
 
     # Requests.
 
