@@ -7,6 +7,7 @@ node that says that it cannot start.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -36,6 +37,13 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 def silence() -> None:
     """Keep the log of this process off the screen. Call this once for each process."""
     globalLogBeginner.beginLoggingTo([LogPublisher()], redirectStandardIO=False)
+    sys.unraisablehook = _tell_unraisable
+
+
+def _tell_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
+    """Leave out a download of a dead process that Python cannot close, because it still waits."""
+    if "asynchronous generator is already running" not in str(unraisable.exc_value):
+        sys.__unraisablehook__(unraisable)
 
 
 @contextmanager
