@@ -23,6 +23,23 @@ def test_a_host_is_one_node_and_its_page_has_its_processes(show: Open) -> None:
     assert page.js("document.documentElement.scrollWidth") == 400
 
 
+def test_the_page_of_a_node_has_its_disks_on_a_narrow_screen_too(show: Open) -> None:
+    cluster = MadeUpCluster(3)
+    well = {"state": "well", "fault": None, "size": 4 * 10**12, "free": 10**12, "objects": 5}
+    away = {**well, "state": "away", "fault": "is not mounted", "free": None, "objects": None}
+    cluster.members["n1"]["disks"] = [
+        {"name": "n1", "folder": "/var/lib/dynamo/data", **well},
+        {"name": "n1/2", "folder": f"/mnt/{HOSTILE}", **away},
+    ]
+    page = show(cluster, width=400)
+    page.wait_for_text("1 of 2 disks away")
+    page.js("document.querySelector('.nodes tbody a').click()")
+    page.wait_for_text("is not mounted")
+    assert page.js("document.querySelectorAll('.disks tbody tr').length") == 2
+    assert (page.js(CONTRAST), no_markup(page)) == ([], True)
+    assert page.js("document.documentElement.scrollWidth") == 400
+
+
 def test_an_event_that_two_processes_saw_is_shown_once(show: Open) -> None:
     cluster = MadeUpCluster(3)
     cluster.happen("returned", "n3", "n3 is back after 4.2 s.", cluster.began)
