@@ -332,6 +332,9 @@ def test_a_disk_that_was_away_for_a_while_gets_what_its_replacement_had() -> Non
     drive.roll_back(old)
     world.start(VICTIM)
     assert world.run_until(lambda: refilling(world), 0.001, 5)
+    check_reads(world, {"k": {b"new"}})
+    until_whole(world)
+    check_whole(world, {"k": {b"new"}})
 
 
 def test_the_nodes_of_a_new_cluster_recover_nothing() -> None:

@@ -49,7 +49,7 @@ class Mirror:
         return {digest for record in kept for digest in record.chunk_digests()}
 
     def named_unlike(self, other: Mirror) -> set[bytes]:
-        """Return the digests of the chunks that a row names here, and not in another mirror."""
+        """Return the chunk digests of all rows that another mirror lacks or has changed."""
         unlike = Mirror(
             {row: r for row, r in self.records.items() if other.records.get(row) != r},
             {row: r for row, r in self.held.items() if other.held.get(row) != r},

@@ -204,7 +204,8 @@ class TcpEndpoint:
             self.protocol.dataReceived(bytes(what))
 
     def _far_closed(self) -> None:
-        half, self._was_ended = IHalfCloseableProtocol(self.protocol, None), True
+        self._was_ended = True
+        half = IHalfCloseableProtocol(self.protocol, None)
         if self._was_reset:
             self._lose(ConnectionLost())
         elif half is not None and not self._write_closed:
