@@ -45,7 +45,11 @@ CODED_FILES = TWIN_TRIES
 CHUNK_BATCHES = TWIN_TRIES
 """A member takes several chunks in one request."""
 
-SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
+REDUNDANCY_REPORTS = 6
+"""A member reports which partitions it holds completely, and scrubs on request. This is release
+0.5.0."""
+
+SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
 """The oldest and the newest version that this release speaks."""
 
 _PUBLISHED = re.compile(rb"v(\d{1,9});")
