@@ -129,6 +129,10 @@ class ScriptedLayouts:
         version: int = self._cluster.nodes[name].view.layouts.acked_version
         return version
 
+    def synced_layout(self, name: str) -> int:
+        version: int = max(self._cluster.nodes[name].view.layouts.said, default=0)
+        return version
+
     def is_awaited(self, name: str) -> bool:
         view = self._cluster.nodes[self._name].view
         return bool(view.is_healthy(name) or view.is_doubtful(name))

@@ -11,7 +11,12 @@ from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import BRIEF_READS, RESERVED_DOTS, VERIFIED_CHUNKS
+from dynamo.kernel.wire.protocol import (
+    BRIEF_READS,
+    REDUNDANCY_REPORTS,
+    RESERVED_DOTS,
+    VERIFIED_CHUNKS,
+)
 
 SCANS = Lane(2)
 CHUNK_LISTS = Lane(2)
@@ -91,6 +96,23 @@ class Merge(PeerRequest, frozen=True, tag=2):
 
     def payload_bytes(self) -> int:
         return len(self.key) + size_of(self.record)
+
+
+class MergeDamaged(PeerRequest, frozen=True, tag=150):
+    """Merge `record` into the peer's copy although no member has the chunks `lost`."""
+
+    lane = WRITES
+    since = REDUNDANCY_REPORTS
+    needs_same_ring = is_fenced = True
+
+    bucket_id: bytes
+    key: bytes
+    record: Record
+    latest: bool
+    lost: tuple[bytes, ...]
+
+    def payload_bytes(self) -> int:
+        return len(self.key) + size_of(self.record) + 40 * len(self.lost)
 
 
 class Reserve(PeerRequest, frozen=True, tag=3):
@@ -525,6 +547,7 @@ class ErrorReply(PeerReply, frozen=True, tag=99):
 MESSAGES = (
     Read,
     Merge,
+    MergeDamaged,
     Reserve,
     StampRead,
     Scan,

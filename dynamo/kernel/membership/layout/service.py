@@ -331,6 +331,10 @@ class LayoutService:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
         return self.progress.acked_layout(name)
 
+    def synced_layout(self, name: str) -> int:
+        """Return the latest layout version for which a member has copied all its data, or 0."""
+        return self.progress.synced_layout(name)
+
     def is_awaited(self, name: str) -> bool:
         """Return True if a change waits for a member, because it is up and can follow."""
         return self.progress.is_awaited(self.layout, name)
