@@ -109,7 +109,8 @@ class Replica(Protocol):
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         """Return the verified bytes of a chunk, or those from `start` up to `stop`.
 
-        Fails with `MissingChunks`, `Corrupt` or `PeerUnreachable`.
+        Fails with `MissingChunks` if it is absent, and with `Corrupt` if its bytes are wrong. After
+        any other `StorageFault`, or a `PeerFault`, an intact copy may still be there.
         """
 
     def write_chunk(

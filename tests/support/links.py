@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from dynamo.errors import DynamoError, MissingChunks, NotReady, PeerBroke, PeerUnreachable
+from dynamo.errors import DynamoError, NotReady, PeerBroke, PeerUnreachable
 from dynamo.errors import StorageFull as Full
 from dynamo.kernel.gossip.datagram_codec import BadDatagram
 from dynamo.kernel.wire import error_codec, node_info
@@ -106,7 +106,7 @@ class FarPeer:
         def do(there: TestNode) -> Deferred[bytes]:
             return there.local.read_chunk(digest, start, stop)
 
-        return self._chunk(("read", digest), do, MissingChunks((digest,)))
+        return self._carry(("read", digest), do)
 
     def write_chunk(
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False

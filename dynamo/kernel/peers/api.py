@@ -126,7 +126,7 @@ class PeerApi:
                 data = await self._local.read_chunk(_bytes_of(name), start, stop)
             return Answer(206 if wanted else 200, BYTES, data)
         except StorageFault as error:
-            return _refusal(404, error)
+            return _refusal(404 if isinstance(error, MissingChunks | Corrupt) else 500, error)
 
     @app.route("/peer/chunks/<name>", methods=["PUT"])
     async def write_chunk(self, request: Request, name: str) -> Answer:

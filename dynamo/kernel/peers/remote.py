@@ -12,10 +12,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from urllib.parse import quote
 
+import msgspec
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectionLost
 
-from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
+from dynamo.errors import (
+    Corrupt,
+    DynamoError,
+    MissingChunks,
+    PeerBroke,
+    PeerRefused,
+    PeerUnreachable,
+    StorageFault,
+    StorageFull,
+)
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.chunk_queue import ChunkQueue
@@ -28,10 +38,17 @@ from dynamo.kernel.wire.chunk_batches import decode_statuses
 from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import ErrorReply
-from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, UNKNOWN
+from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
 
 REFUSALS = (400, 413)
 """The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
+
+
+class _Refusal(msgspec.Struct):
+    """The body of a response that has no chunk."""
+
+    error: str = ""
+    detail: str = ""
 
 
 class RemoteReplica:
@@ -151,11 +168,27 @@ class RemoteReplica:
     async def _read_chunk(self, digest: bytes, start: int, stop: int | None) -> bytes:
         query = "" if stop is None else f"?range={start}-{stop}"
         code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}{query}")
-        if code == 404:
-            raise MissingChunks((digest,))
         if code not in (200, 206):
-            raise PeerBroke(self.name, f"answered {code} to a request for a chunk")
+            raise self._read_error(digest, code, data)
         return data if code == 206 else data[start:stop]  # Earlier releases send all of it.
+
+    def _read_error(self, digest: bytes, code: int, body: bytes) -> DynamoError:
+        """Return whether a chunk is absent, is corrupt, or the peer cannot tell.
+
+        The body decides, because older releases answer 404 in all three cases. They also report an
+        I/O error as corruption. A chunk that really is corrupt is absent at the next request.
+        """
+        try:
+            refusal = msgspec.json.decode(body, type=_Refusal)
+        except msgspec.DecodeError:
+            refusal = _Refusal()
+        if refusal.error == MissingChunks.code:
+            return MissingChunks((digest,))
+        if refusal.error not in (Corrupt.code, StorageFault.code):
+            return PeerBroke(self.name, f"answered {code} to a request for a chunk")
+        is_exact = self._protocol.version_of(self.name) >= REDUNDANCY_REPORTS
+        kind = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
+        return kind(f"{self.name}: {refusal.detail}")
 
     async def _send_chunk(self, digest: bytes, data: bytes, upload: bytes) -> int:
         path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")

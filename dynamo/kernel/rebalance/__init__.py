@@ -4,5 +4,6 @@
     disk_recovery       refill    copies them back after a lost disk
     cleanup             clearing  deletes the records that this node no longer owns
 
-The first two copy with `partition_pull`, and that with a `pull_pass` for each partition.
+The first two copy with `partition_pull`, and that with a `pull_pass` for each partition. A member
+that leaves runs a `drain`. That and the cleanup get their evidence from `handover`.
 """

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from itertools import compress
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -34,9 +35,9 @@ from dynamo.errors import (
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.rebalance.handover import confirm_record, deliver_what_survives
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
-from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
@@ -212,6 +213,7 @@ class Cleanup(Task):
                 horizon = end
                 mine = {row: entry for row, entry in mine.items() if row <= end}
             shown = await self._show(mine, owners, told)
+            shown = await self._read_back(shown, owners[0])
             shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
             dropped = await self._drop(shown)
             self._left += len(mine) - dropped
@@ -239,6 +241,25 @@ class Cleanup(Task):
             if count >= VERIFIED_PER_S:
                 break
         return found
+
+    async def _read_back(self, shown: Sequence[Shown], owner: str) -> list[Shown]:
+        """Return the records that an owner can read. Fingerprints come only from its index."""
+        records = self.context.records
+
+        async def confirm(bucket_id: bytes, key: bytes) -> bool:
+            bucket = records.buckets.by_id.get(bucket_id)
+            latest = bucket is not None and bucket.properties.conflicts == "latest"
+            try:
+                record = records.read_owned_and_held(bucket_id, key)[0]
+                if record.siblings():
+                    merge = Merge(bucket_id, key, record, latest)
+                    await confirm_record(self.context, owner, merge, self)
+            except (StorageFault, PeerRefused):
+                return False
+            return True
+
+        results = await all_results(self.context.slots.run(confirm, *each[:2]) for each in shown)
+        return list(compress(shown, results))
 
     async def _confirm(
         self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
@@ -345,7 +366,7 @@ class Cleanup(Task):
             except Corrupt:
                 return None
             merge = Merge(bucket_id, key, record, latest)
-            await deliver_record(view, view.replica(owner), merge, self)
+            await deliver_what_survives(self.context, owner, merge, self)
             self._sent += sum(version.size for version in record.versions)
             if not await self._holds(owner, bucket_id, key, record, latest):
                 return None

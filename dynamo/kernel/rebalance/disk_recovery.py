@@ -37,10 +37,6 @@ AWAY = (
     "remove it with `dynamo ring remove NAME`)"
 )
 HERE = "{names}, which is asked again soon"
-LOST = (
-    "{names}, but no member has all chunks of some files (the log names them: store them again, "
-    "or delete them)"
-)
 """Words of the log for members that still have missing data, by the reason."""
 
 log = make_logger()
@@ -139,19 +135,20 @@ class DiskRecovery(Task):
     def _why(self) -> str:
         """Return one sentence that names the members with missing data, and says what to do."""
         state, view = self.puller.state, self.puller.context.view
-        found: dict[str, set[str]] = {AWAY: set(), REMOVED: set(), LOST: set(), HERE: set()}
+        found: dict[str, set[str]] = {AWAY: set(), REMOVED: set(), HERE: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
             if is_given_up(view, pair[1]):
                 found[REMOVED].add(pair[1])
             elif not is_there(view, pair[1]):
                 found[AWAY].add(pair[1])
             else:
-                found[LOST if state.is_exhausted(pair) else HERE].add(pair[1])
-        self._has_the_rest = not (found[AWAY] or found[HERE] or found[LOST])
+                found[HERE].add(pair[1])
+        self._has_the_rest = not (found[AWAY] or found[HERE])
         if not self.puller.has_room:
             return NO_ROOM
         told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
-        return f"This node still has to recover data from {'; and from '.join(told)}."
+        sources = f"This node still has to recover data from {'; and from '.join(told)}."
+        return f"{sources} {self.puller.why_blocked()}".strip()
 
     def _note(self, why: str) -> None:
         """Remember what is missing, and log it if that lasts for more than a few seconds."""

@@ -18,9 +18,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.rebalance.handover import deliver_what_survives, describe_file
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import Pace, deliver_record, hand_over_record
+from dynamo.kernel.replica.chunk_verification import confirm_chunks
+from dynamo.kernel.replica.transfer import Pace, deliver_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
@@ -147,16 +149,18 @@ class HintTransfer:
             if size > BATCH_BYTES:
                 break
         outcomes = await all_outcomes(calls)
+        keeps_hints = coming.has_member(self.context.view.name)
         for (ok, result), hint in zip(outcomes, hints, strict=True):
             if ok:
                 self.passed += 1
-            elif result.check(MissingChunks, PeerRefused):
+            elif keeps_hints and result.check(MissingChunks, PeerRefused):
                 key = repr(hint.key[:80])
                 log.error(
                     "{key} could not be sent to its future owners: {why}", key=key, why=result.value
                 )
             else:
-                self._failed = str(result.value)
+                name = describe_file(self.context, (hint.bucket_id, hint.key))
+                self._failed = f"{result.value} (file {name})"
                 if not result.check(DynamoError):
                     log.failure("A hint could not be sent to the future owners", failure=result)
 
@@ -166,10 +170,13 @@ class HintTransfer:
         partition = coming.partition(merge.bucket_id, merge.key)
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
         goes = all(member.name != view.name for member in coming.members)
-        send = hand_over_record if goes else deliver_record
-        for name in owners:
-            if name in self._aim:
-                await send(view, view.replica(name), merge, self.pace)
+        record_id, digests = (merge.bucket_id, merge.key), sorted(merge.record.chunk_digests())
+        for name in filter(self._aim.__contains__, owners):
+            if goes:
+                await deliver_what_survives(self.context, name, merge, self.pace)
+                await confirm_chunks(view, view.replica(name), record_id, digests)
+            else:
+                await deliver_record(view, view.replica(name), merge, self.pace)
         # The hints of a node that leaves are lost, so a future owner must have the record. One that
         # has come up during this pass does not have it yet.
         if goes and self._aim.union(self._told).isdisjoint(owners):

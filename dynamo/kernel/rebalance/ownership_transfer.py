@@ -8,6 +8,7 @@ rings:
   (`dynamo.kernel.ring.layout.data_requirements`, `dynamo.kernel.rebalance.partition_pull`).
 - A node that holds hints sends their records to the future owners
   (`dynamo.kernel.rebalance.hint_transfer`).
+- A node that leaves has the future owners verify their copies (`dynamo.kernel.rebalance.drain`).
 
 When all that is done, the node reports it to the others. Its progress is not stored, so it compares
 again after a restart, which costs little.
@@ -26,6 +27,7 @@ import attrs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.rebalance.drain import Drain
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -43,6 +45,8 @@ PATIENCE_S = 5.0
 NEVER = float("inf")
 
 BEGINNING = "The ring is changing. This node copies {left} partitions from other members"
+
+OWNERS_COPYING = "The new owners must copy and verify the data of the member that leaves."
 
 log = make_logger()
 
@@ -76,6 +80,9 @@ class OwnershipTransfer(Task):
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
+
+    _drain: Drain | None = None
+    """None until this node leaves and the future owners have copied their partitions."""
 
     _needs: PullRequirements = NOTHING
     _expected: object = None
@@ -171,6 +178,7 @@ class OwnershipTransfer(Task):
     def _begin(self, layout: Layout) -> None:
         self._layout, self._stray = layout, False
         self._needs, self._expected = NOTHING, None
+        self._drain = None
         self.puller.restart_log()
         self.hint_transfer.restart()
         self.puller.begin_anew()
@@ -214,7 +222,32 @@ class OwnershipTransfer(Task):
                 # Some owners are missing, but one of them may have been copied before it went down.
                 self._expected = None
                 return True
-        return await self.hint_transfer.step(coming)
+        return await self.hint_transfer.step(coming) or await self._drain_some(coming)
+
+    def _is_leaving(self) -> bool:
+        return self._layout.leaves_by_itself(self.puller.context.view.name)
+
+    def _still_copying(self, coming: Ring) -> list[str]:
+        """Return the future owners that are up and have not copied their partitions yet."""
+        layouts, version = self.layouts, self._layout.version
+        names = (member.name for member in coming.members)
+        return [n for n in names if layouts.synced_layout(n) < version and layouts.is_awaited(n)]
+
+    async def _drain_some(self, coming: Ring) -> bool:
+        """Verify some copies if this node leaves. Return True if there is more to do now."""
+        if self._drain is None:
+            if not self._is_leaving() or self._still_copying(coming):
+                return False
+            self._drain = Drain(self.puller.context, coming, self.puller.clock, self)
+        has_more = await self._drain.step()
+        if has_more and self._done != self._layout.version:
+            self._note(self._drain.why_staying())
+        return has_more
+
+    def _why_undrained(self) -> str:
+        if self._drain is not None:
+            return self._drain.why_staying()
+        return OWNERS_COPYING if self._is_leaving() else ""
 
     def _check_counts(self) -> bool:
         """Return True if this node's keys are counted, so that partitions can be compared. If not,
@@ -266,6 +299,8 @@ class OwnershipTransfer(Task):
                 )
             if not self.puller.has_room:
                 return NO_ROOM
+            if blocked := self.puller.why_blocked():
+                return blocked
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
             return f"Not all data of {_listed(peers)} is copied yet. This node asks again soon."
         leavers = self.read_dependencies.missing_from_leavers()
@@ -277,7 +312,7 @@ class OwnershipTransfer(Task):
         if not coming.has_member(self.puller.context.view.name):
             for why in filter(None, (each.why_staying() for each in self.kept_data)):
                 return why
-        return self.hint_transfer.why(coming)
+        return self.hint_transfer.why(coming) or self._why_undrained()
 
     # What the log says.
 

@@ -10,6 +10,9 @@ request carries many roots. What differs is pulled: the keys, then their records
 missing chunks. After one pass through the differences the pair is complete. Later writes need no
 second pass, because they reach this node like any write.
 
+A pair with a file that cannot be copied stays incomplete, however often it is tried. Only if every
+member answers that it has no intact copy of a chunk is the record stored without that chunk.
+
 Only clients bound the rate: the runner pauses after each step, and between the chunks of a long
 one. Members also say which share of their time background work may use, and the runner respects
 that. A member that failed is left alone for a while. Nothing is sent to other members, because
@@ -29,6 +32,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateSources
+from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import read_each
@@ -65,7 +69,7 @@ CHUNKS_AT_ONCE = 8
 RETRY_S = 5.0
 """Seconds until a member that failed is asked again."""
 
-LOST_RETRY_S = 60.0
+BLOCKED_RETRY_S = 15.0
 """Seconds until a pair is tried again if some of its records could not be copied."""
 
 LOGGED_BYTES, LOGGED_S = 1_000_000, 5.0
@@ -93,9 +97,7 @@ class PartitionPuller:
     moves: bool = False
     """True if the ring changes, and False if this node lost its disk.
 
-    There are two differences. A member that has lost data itself is no source for a new ring. And a
-    record whose chunks no member has is given up after two tries, so that the ring can change. A
-    node that lost its disk goes on asking for such a record."""
+    A member that has lost data itself is no source for a new ring."""
 
     pace: Pace = attrs.field(init=False)
     """Set by the task that runs this worker."""
@@ -117,8 +119,8 @@ class PartitionPuller:
     _chunk_bytes: int = 0
     """Bytes in chunks that the present step has fetched."""
 
-    _tried: set[Pair] = attrs.field(factory=set)
-    """Pairs that had a pass in which some records could not be copied."""
+    _blockers: dict[Pair, str] = attrs.field(factory=dict)
+    """By pair, why its last pass could not copy a file."""
 
     _unready: set[Pair] = attrs.field(factory=set)
     """Pairs whose member could not tell yet what it holds."""
@@ -184,6 +186,7 @@ class PartitionPuller:
         self._queue.clear()
         self._underway = []
         self._unready.clear()
+        self._blockers.clear()
 
     def restart_log(self) -> None:
         """Let the next `log_progress` log the beginning of new work."""
@@ -231,6 +234,12 @@ class PartitionPuller:
         They are still counting their keys, or copying back what they lost themselves.
         """
         return sorted({pair[1] for pair in self._unready if not self.state.is_complete(pair)})
+
+    def why_blocked(self) -> str:
+        """Name a file that cannot be copied, with the reason and the remedy, or return ""."""
+        pairs = (pair for each in self.state.incomplete_pairs() for pair in each)
+        blocker = next(filter(None, map(self._blockers.get, pairs)), "")
+        return blocker and f"{blocker} {BLOCKED_ADVICE}"
 
     def partitions_moving(self, now: float) -> list[Moving]:
         """Return what operators see of the partitions being pulled, for `MOVING_MAX` at most."""
@@ -335,20 +344,9 @@ class PartitionPuller:
             self._queue.append(pull)
         elif not pull.failed:
             self.state.mark_complete(pair)
-        elif self.moves and not pull.damaged and pair in self._tried:
-            log.error(
-                "{n} records of partition {partition} are left behind, because no member has all "
-                "their chunks",
-                n=pull.failed,
-                partition=pull.partition,
-            )
-            self.state.mark_complete(pair)
         else:
-            # After two tries the rest is lost, unless the member still has to repair it.
-            if pair in self._tried and not pull.damaged:
-                self.state.mark_exhausted(pair)
-            self._tried.add(pair)
-            self._held_until[pair] = self.clock.seconds() + LOST_RETRY_S
+            self._blockers[pair] = pull.blocker
+            self._held_until[pair] = self.clock.seconds() + BLOCKED_RETRY_S
 
     def _hold(self, peer: str, why: object) -> None:
         """Leave a member alone for a while."""
@@ -358,7 +356,7 @@ class PartitionPuller:
     async def fetch(self, digest: bytes, peer: str) -> int:
         """Make sure that a chunk is intact on this disk. Return the bytes that were copied for it.
 
-        It comes from `peer` or any other member. Raises `MissingChunks` if none of them has it.
+        It comes from `peer` or any other member. Raises the errors of `fetch_chunk`.
         """
         return await self._chunks.run(self._fetch, digest, peer)
 

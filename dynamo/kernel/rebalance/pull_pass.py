@@ -11,15 +11,18 @@ from typing import Protocol
 import attrs
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
-from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.rebalance.handover import describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
+from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.damaged_records import merge_damaged
 from dynamo.kernel.storage.records.record_jobs import Merging
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.wire.peer_messages import Pull, PullReply
+from dynamo.kernel.wire.peer_messages import Pull, PullReply, Read, ReadReply
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -62,8 +65,8 @@ class PartitionPull(PartitionSync):
     listed: int = 0
     """Keys known to differ, including those that are copied already."""
 
-    damaged: int = 0
-    """Records that could not be copied because they are corrupt on the peer."""
+    blocker: str = ""
+    """A sentence about the first file that could not be copied."""
 
     async def step(self, now: float) -> bool:
         """Copy one batch of keys. Return True if the pass is complete."""
@@ -115,15 +118,7 @@ class PartitionPull(PartitionSync):
                 record = RECORD_ROWS[RECORDS].decode(row_keys.row(bucket_id, key), data)
             except Corrupt as error:
                 # The peer may still repair it, so the pair is not complete without this record.
-                self.failed += 1
-                self.damaged += 1
-                name = repr(key[:80])
-                log.error(
-                    "The copy of {key} on {peer} is corrupt: {why}",
-                    peer=self.peer,
-                    key=name,
-                    why=error,
-                )
+                self._fail((bucket_id, key), f"its record on {self.peer} is corrupt ({error})")
                 continue
             found.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
         await self._merge_all(found)
@@ -159,19 +154,47 @@ class PartitionPull(PartitionSync):
         try:
             if isinstance(outcome, Record):
                 await self._fetch_chunks(outcome)
+            elif lost := await self._fetch_chunks(record):
+                await self._keep_damaged(merging, lost)
             else:
-                await self._fetch_chunks(record)
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
-        except MissingChunks as error:
-            self.failed += 1
-            log.warn("{key} could not be copied: {why}", key=repr(key[:80]), why=error)
+        except (ChunkUnavailable, MissingChunks, Corrupt) as error:
+            self._fail((bucket_id, key), str(error))
 
-    async def _fetch_chunks(self, record: Record) -> None:
+    async def _keep_damaged(self, merging: Merging, lost: list[bytes]) -> None:
+        """Store a record without the chunks that no member has, so that its file stays listed."""
+        record_id = merging[:2]
+        read = Read(*record_id, True, is_background=True)
+        current = await self.context.ask(self.peer, read, ReadReply, "a record")
+        if not current.record.chunk_digests().issuperset(lost):
+            self.failed += 1  # It was replaced or erasure-coded meanwhile. The next pass copies it.
+            return
+        await merge_damaged(self.context.records, merging, lost)
+        log.error(
+            "The file {name} is damaged: no member has {count} of its chunks. It stays listed. "
+            "Restore it from a backup, store it again or delete it.",
+            name=describe_file(self.context, record_id),
+            count=len(lost),
+        )
+
+    def _fail(self, record_id: RecordId, why: str) -> None:
+        self.failed += 1
+        if not self.blocker:
+            name = describe_file(self.context, record_id)
+            self.blocker = f"The file {name} cannot be copied: {why.rstrip('.')}."
+
+    async def _fetch_chunks(self, record: Record) -> list[bytes]:
         """Fetch a record's chunks that are missing or corrupt here. The source may drop its own.
 
-        Raises `MissingChunks` if no member has them.
+        Return those that no member has. Raises `ChunkUnavailable` if a member cannot tell.
         """
-        await results_in_batches(map(self._fetch_chunk, sorted(record.chunk_digests())))
+        lost: list[bytes] = []
 
-    async def _fetch_chunk(self, digest: bytes) -> None:
-        self._count(await self.puller.fetch(digest, self.peer))
+        async def fetch(digest: bytes) -> None:
+            try:
+                self._count(await self.puller.fetch(digest, self.peer))
+            except MissingChunks:
+                lost.append(digest)
+
+        await results_in_batches(map(fetch, sorted(record.chunk_digests())))
+        return lost

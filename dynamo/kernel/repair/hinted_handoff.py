@@ -33,6 +33,7 @@ from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.kernel.replica.transfer import (
+    ChunkUnavailable,
     deliver_record,
     deliver_to_owners,
     fetch_chunk,
@@ -200,7 +201,7 @@ class HintedHandoff(Task):
             if ok:
                 stuck.pop(row, None)
                 self._lacking.pop(row, None)
-            elif result.check(PeerRefused, MissingChunks):
+            elif result.check(PeerRefused, MissingChunks, ChunkUnavailable):
                 self._note_stuck(target, row, hint, result.value)
         if taken:
             await self.records.drop_hints(target, self.node_state.actor, taken)
@@ -234,7 +235,11 @@ class HintedHandoff(Task):
             present = self.records.read(hint.bucket_id, hint.key)
             if present.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
                 return
-            why = "No node that answers has all its chunks. Start the nodes that are away."
+            why = "No node has all its chunks. Restore it from a backup, or delete it."
+        elif isinstance(error, ChunkUnavailable):
+            if not self._has_lacked_long(row):
+                return
+            why = f"A chunk cannot be read ({why}). Start that node, or repair its disk."
         if row not in stuck:
             log.error(
                 "{target} missed the file {key!r}, and it cannot be delivered. {why}",

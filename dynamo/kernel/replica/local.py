@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
-from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
+from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
 from dynamo.kernel.model.bucket import first_page
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
@@ -23,6 +23,7 @@ from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.scanning import ScanResponder
 from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.records.damaged_records import merge_damaged
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
@@ -53,6 +54,7 @@ class LocalReplica:
         self.handlers: dict[type[PeerRequest], Handler] = {
             peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
+            peer_messages.MergeDamaged: self._merge_damaged,
             peer_messages.Scan: ScanResponder(self._records, self._read_dependencies).answer,
             peer_messages.BucketRead: self._bucket_read,
             peer_messages.BucketMerge: self._bucket_merge,
@@ -155,6 +157,9 @@ class LocalReplica:
     def _unread(self, failure: Failure, digest: bytes) -> Failure:
         if isinstance(failure.value, StorageFault):
             self._records.request_chunk_repair(digest, failure.value)
+        if isinstance(failure.value, Corrupt) and isinstance(failure.value.__cause__, OSError):
+            # An I/O error calls for a repair, but may pass. It does not prove that the copy is bad.
+            raise StorageFault(str(failure.value))
         return failure
 
     def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
@@ -191,6 +196,12 @@ class LocalReplica:
         else:
             stored = self._records.merge(op.bucket_id, op.key, op.record, latest=latest)
         return stored.addCallback(self._merged, op)
+
+    def _merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
+        merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)
+        merging = (op.bucket_id, op.key, op.record, self._keeps_latest(merge))
+        stored = Deferred.fromCoroutine(merge_damaged(self._records, merging, op.lost))
+        return stored.addCallback(self._merged, merge)
 
     def _keeps_latest(self, op: peer_messages.Merge) -> bool:
         """Return True if only the latest version is kept.

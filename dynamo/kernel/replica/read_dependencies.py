@@ -115,7 +115,7 @@ class ReadDependencies:
             lacked.update(self.new_owners.any_missing_from(bucket_id))
         if not self.node_state.has_all_data:
             pairs = list(itertools.chain.from_iterable(self.state.incomplete_pairs()))
-            lacked.update(pair[1] for pair in pairs if not self.state.is_exhausted(pair))
+            lacked.update(pair[1] for pair in pairs)
             if not (pairs or self.state.is_done):  # The recovery has not begun.
                 lacked |= leaving
         return self._expected(sorted(lacked & leaving))
@@ -154,8 +154,7 @@ class ReadDependencies:
             return False
         if not self.node_state.actor or self.view.name not in owners:
             return True
-        lacked = self._expected(self.state.owners_with_missed_writes(partition, copies, owners))
-        return any(not self.state.is_exhausted((partition, name, copies)) for name in lacked)
+        return bool(self._expected(self.state.owners_with_missed_writes(partition, copies, owners)))
 
     def _lacks_files(self, pair: Pair) -> bool:
         """Return True if the pair's other member pulls the partition for a new ring, and this node

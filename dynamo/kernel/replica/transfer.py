@@ -15,10 +15,11 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import MissingChunks, NotReady, PeerFault, PeerUnreachable, StorageFault
+from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerFault, PeerUnreachable, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
+from dynamo.kernel.replica.read_dependencies import is_given_up
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.runtime.byte_source import LARGE_READ
@@ -36,6 +37,10 @@ TELL_TRIES, TELL_AGAIN_S = 60, 5.0
 
 T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
+
+
+class ChunkUnavailable(StorageFault):
+    """No member sent a chunk, and at least one could not tell whether it has an intact copy."""
 
 
 class Pace(Protocol):
@@ -60,13 +65,19 @@ def tell_until_heard(
 async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
     """Return the chunk from the first of `holders` that has it intact.
 
-    Raises `MissingChunks` if none of them has it.
+    Raises `MissingChunks` only if each of them answered that its copy is absent or corrupt.
+    After any other error the chunk may still exist, and `ChunkUnavailable` is raised.
     """
+    doubt = ""
     for holder in holders:
         try:
             return await holder.read_chunk(digest)
-        except (StorageFault, PeerFault, NotReady):
+        except (MissingChunks, Corrupt):
             continue
+        except (StorageFault, PeerFault, NotReady) as error:
+            doubt = doubt or f"{holder.name}: {str(error).removeprefix(f'{holder.name}: ')}"
+    if doubt:
+        raise ChunkUnavailable(doubt)
     raise MissingChunks((digest,))
 
 
@@ -128,7 +139,7 @@ async def deliver_record(
     """Make `target` merge a record, and first send it the chunks that it lacks.
 
     Return what `target` knows of the key now. That is nothing if it knows that the bucket was
-    deleted. Raises the errors of the target, or `MissingChunks` if no member has the chunks.
+    deleted. Raises the errors of the target, and those of `fetch_chunk`.
     """
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
@@ -201,9 +212,12 @@ async def deliver_to_owners(
 
 
 def other_members(view: ClusterView, target: str) -> list[Replica]:
-    """Return the members of both rings except this node and `target`, healthy members first."""
+    """Return the members of both rings except this node and `target`, healthy members first.
+
+    Members that the operator has removed while they are down are left out.
+    """
     known = [*view.ring.members, *(() if view.second_ring is None else view.second_ring.members)]
     names = list(dict.fromkeys([m.name for m in known]))
-    names = [name for name in names if name not in (view.name, target)]
+    names = [n for n in names if n not in (view.name, target) and not is_given_up(view, n)]
     names.sort(key=lambda name: not view.is_healthy(name))
     return [view.replica(name) for name in names]

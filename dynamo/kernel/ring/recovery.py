@@ -139,7 +139,6 @@ class RecoveryProgress:
     def __init__(self, me: str) -> None:
         self._me = me
         self._complete: set[Pair] = set()
-        self._exhausted: set[Pair] = set()
         self._incomplete: dict[int, list[Pair]] | None = None
         self._partitions = 0
         self._samples: deque[tuple[float, int]] = deque(maxlen=WINDOW + 1)
@@ -165,7 +164,6 @@ class RecoveryProgress:
     def begin_anew(self) -> None:
         """Mark all pairs as incomplete."""
         self._complete.clear()
-        self._exhausted.clear()
         self._incomplete = None
 
     def mark_complete(self, pair: Pair) -> None:
@@ -175,17 +173,6 @@ class RecoveryProgress:
             self._incomplete[pair[0]].remove(pair)
             if not self._incomplete[pair[0]]:
                 del self._incomplete[pair[0]]
-
-    def mark_exhausted(self, pair: Pair) -> None:
-        """Note that the other owner has nothing more to give.
-
-        The rest are records with chunks that no member has, so waiting for them would help nobody.
-        """
-        self._exhausted.add(pair)
-
-    def is_exhausted(self, pair: Pair) -> bool:
-        """Return True if the other owner has nothing more to give."""
-        return pair in self._exhausted
 
     def is_complete(self, pair: Pair) -> bool:
         """Return True if all data of the pair's other owner is here."""

@@ -11,7 +11,7 @@ from dynamo.features.conditions.messages import TakeOver
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.rebalance.partition_pull import LOST_RETRY_S, ROUND_MAX
+from dynamo.kernel.rebalance.partition_pull import ROUND_MAX
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.rebalance.test_ownership_transfer import count
@@ -237,20 +237,13 @@ def test_a_record_with_a_lost_chunk_does_not_hold_up_the_others() -> None:
     digest = next(iter(cluster.nodes["n2"].owned("big").chunk_digests()))
     kept = {name: cluster.nodes[name].chunks.stored.pop(digest) for name in ("n2", "n3")}
     (node,) = wiped(cluster, "n1")
-    assert not refill(cluster, node)
-    assert node.refilling.partitions_left == 1
+    assert refill(cluster, node)
     for i in range(100):
         assert equal(cluster, f"k{i}").siblings()
-    bucket_id = node.buckets.get("b").bucket_id
-    assert sorted(node.read_dependencies.members_awaited(bucket_id, b"big")) == ["n2", "n3"]
-    for _ in range(3):
-        cluster.pass_time(LOST_RETRY_S)
-        assert not refill(cluster, node), "the chunk is still missing"
-    cluster.nodes["n3"].chunks.stored[digest] = kept["n3"]
-    assert not refill(cluster, node), "the next attempt comes after a pause"
-    cluster.pass_time(LOST_RETRY_S)
-    assert refill(cluster, node)
     assert node.owned("big").siblings()
+    cluster.nodes["n3"].chunks.stored[digest] = kept["n3"]
+    cluster.mend("n1")
+    assert node.chunks.has(digest), "it was queued for repair"
 
 
 def test_only_a_limited_number_of_partitions_is_compared_at_once() -> None:

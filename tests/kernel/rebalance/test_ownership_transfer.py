@@ -12,7 +12,7 @@ from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance import partition_pull, pull_pass
-from dynamo.kernel.rebalance.partition_pull import GRANT_S, LOST_RETRY_S, NO_ROOM, RETRY_S
+from dynamo.kernel.rebalance.partition_pull import BLOCKED_RETRY_S, GRANT_S, NO_ROOM, RETRY_S
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.repair.test_anti_entropy import write
@@ -58,8 +58,9 @@ def transfer(cluster: TestCluster, *names: str, steps: int = 2000) -> list[str]:
     nodes = [node for node in nodes if node.alive]
     count(cluster)
     for _ in range(steps):
+        reports = [len(node.view.layouts.said) for node in nodes]
         busy = [cluster.run(node.transfer.step()) for node in nodes]
-        if not any(busy):
+        if not any(busy) and reports == [len(node.view.layouts.said) for node in nodes]:
             return [n.name for n in nodes if n.view.layouts.said[-1:] == [n.view.layout.version]]
     raise AssertionError("the transfer does not come to an end")
 
@@ -281,8 +282,7 @@ def test_chunks_are_fetched_from_members_of_both_rings() -> None:
 
 
 def test_a_record_with_lost_chunks_does_not_block_a_ring_change() -> None:
-    """It is given up after a second attempt. A corrupt record is waited for, because it can be
-    repaired."""
+    """It stays listed. A corrupt record is waited for, because it can be repaired."""
     cluster = cluster_of(3, 4)
     cluster.change("n1", "n2", "n3", "n4")
     keys = [f"k{i}" for i in range(100) if "n4" in owners_to_be(cluster, f"k{i}")]
@@ -297,19 +297,20 @@ def test_a_record_with_lost_chunks_does_not_block_a_ring_change() -> None:
     cluster.change("n1", "n2", "n3", "n4")
     node = cluster.nodes["n4"]
     assert transfer(cluster) == ["n1", "n2", "n3"]
-    assert node.transfer.puller.state.partitions_left == 2, "once is not enough"
+    assert node.transfer.puller.state.partitions_left == 1
+    assert f"'b/{rotten}' cannot be copied: its record on n2" in node.transfer.why_waiting()
     for _ in range(4):
-        cluster.pass_time(LOST_RETRY_S)
+        cluster.pass_time(BLOCKED_RETRY_S)
         assert transfer(cluster) == ["n1", "n2", "n3"]
     assert {
         pair[1] for pairs in node.transfer.puller.state.incomplete_pairs() for pair in pairs
     } == {"n2"}
     cluster.scrub("n2")
     cluster.put("n1", rotten, b"again")
-    cluster.pass_time(LOST_RETRY_S)
+    cluster.pass_time(BLOCKED_RETRY_S)
     assert transfer(cluster) == cluster.names
     assert node.owned(rotten).siblings()
-    assert not node.owned(lost).has_history()
+    assert node.owned(lost).siblings()
 
 
 def test_a_member_that_still_recovers_its_data_is_no_source() -> None:

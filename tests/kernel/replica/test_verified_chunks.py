@@ -146,7 +146,7 @@ def test_a_new_owner_verifies_the_chunks_that_it_has_already() -> None:
         cluster.put(old, key, BODY)
     spoil(cluster, new)
     cluster.change(new, third)
-    transfer(cluster)
+    transfer(cluster, new)
     assert cluster.nodes[new].owned("k").versions
     assert cluster.nodes[new].chunks.stored == cluster.nodes[old].chunks.stored
 

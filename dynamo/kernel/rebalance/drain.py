@@ -1,0 +1,128 @@
+"""Proves that a leaving member does not hold the last intact copy of anything.
+
+Its directory is erased when it has left. That the future owners have pulled their partitions is not
+enough: equal Merkle trees say nothing about chunks, and nobody pulls the records that this member
+still keeps from an earlier ring. So the member walks through all its records. For each, one future
+owner has to read the record and its chunks back from disk, and is sent whatever it lacks.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import Corrupt, DynamoError, NotReady
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE, confirm_record, describe_file
+from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.transfer import Pace
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.wire.peer_messages import Merge
+from dynamo.runtime.outcomes import all_results
+
+KEYS_AT_ONCE = 64
+BLOCKED_MAX = 1000
+"""The walk pauses while this many records cannot be handed over."""
+
+RETRY_S = 5.0
+
+
+@attrs.define(eq=False)
+class Drain:
+    """One walk through the records of this member, which is not in the ring `coming`."""
+
+    context: RepairContext
+    coming: Ring
+    clock: IReactorTime
+    pace: Pace
+
+    _cursors: list[RecordId] = attrs.field(init=False)
+    """The buckets that are left, each with the key at which its walk continues."""
+
+    _blocked: dict[RecordId, str] = attrs.field(factory=dict, init=False)
+    """The records that could not be handed over, with the reason."""
+
+    _queue: deque[RecordId] = attrs.field(factory=deque, init=False)
+    _retry_at: float = attrs.field(default=0.0, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._cursors = [(each, b"") for each in sorted(self.context.records.buckets.by_id)]
+
+    def why_staying(self) -> str:
+        """Return why this member cannot leave yet, or "" if every record is verified."""
+        for record_id, why in self._blocked.items():
+            name = describe_file(self.context, record_id)
+            return f"The file {name} cannot be handed over: {why.rstrip('.')}. {BLOCKED_ADVICE}"
+        is_walking = self._cursors or self._queue
+        return "The new owners are verifying their copies." if is_walking else ""
+
+    async def step(self) -> bool:
+        """Hand over a batch of records. Return True if there may be more to do now."""
+        if not self._queue:
+            if self._cursors and len(self._blocked) < BLOCKED_MAX:
+                await self._list_next()
+            elif self._blocked and self.clock.seconds() >= self._retry_at:
+                self._queue.extend(self._blocked)
+            else:
+                return False
+        batch = list(islice(self._queue, KEYS_AT_ONCE))
+        await self.context.records.load(batch, whole=False)
+        await all_results(self.context.slots.run(self._try, each) for each in batch)
+        for _ in batch:
+            self._queue.popleft()
+        self._retry_at = self.clock.seconds() + RETRY_S
+        return True
+
+    async def _list_next(self) -> None:
+        records, (bucket_id, start) = self.context.records, self._cursors[-1]
+
+        def read() -> list[bytes]:
+            rows = row_keys.walk(records.engine.view(), RECORDS, bucket_id, start)
+            return [key for key, _ in islice(rows, KEYS_AT_ONCE + 1)]
+
+        found = [(bucket_id, key) for key in await records.preloader.call(read)]
+        self._queue.extend(found[:KEYS_AT_ONCE])
+        self._cursors[-1:] = found[KEYS_AT_ONCE:]
+
+    async def _try(self, record_id: RecordId) -> None:
+        """Hand a record to the first future owner that takes it, or note why none does."""
+        view, copies = self.context.view, self.context.records.merkle_index.copies_of(record_id[0])
+        owners = self.coming.owners(self.coming.partition(*record_id), copies)
+        why = f"{', '.join(hosts_of(owners))} must be up"
+        for owner in filter(view.is_healthy, reversed(owners)):
+            try:
+                await self._hand_over(record_id, owner)
+            except DynamoError as error:
+                why = str(error)
+            else:
+                self._blocked.pop(record_id, None)
+                return
+        self._blocked[record_id] = why
+
+    async def _hand_over(self, record_id: RecordId, owner: str) -> None:
+        view, records = self.context.view, self.context.records
+        await records.load([record_id])
+        with records.in_flight.work():
+            try:
+                record = records.read_owned_and_held(*record_id)[0]
+            except Corrupt:
+                return  # This is not an intact copy. Its future owners wait for its repair.
+            bucket = records.buckets.by_id.get(record_id[0])
+            if bucket is None or not record.has_history():
+                return
+            merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
+            await confirm_record(self.context, owner, merge, self.pace)
+        digests, layout = sorted(record.chunk_digests()), view.layout
+        for at in range(0, len(digests), VERIFIED_AT_ONCE):
+            await self.pace.give_way()
+            if view.layout != layout:
+                raise NotReady("The ring has changed.")
+            some = digests[at : at + VERIFIED_AT_ONCE]
+            await confirm_chunks(view, view.replica(owner), record_id, some)

@@ -1,0 +1,77 @@
+"""Gives a record to an owner before this node gives up its own copy."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from dynamo.errors import Corrupt, MissingChunks, NotReady
+from dynamo.kernel.model.formats.versions import NULL, version_id_of
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.transfer import (
+    Pace,
+    deliver_record,
+    fetch_chunk,
+    other_members,
+    send_missing_chunks,
+)
+from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read, ReadReply
+
+BLOCKED_ADVICE = (
+    "Fix that, and the copying resumes by itself. If the file is beyond repair, restore it from a "
+    "backup, store it again or delete it."
+)
+
+
+def describe_file(context: RepairContext, record_id: RecordId) -> str:
+    """Return the name of a record's file for a message, with its version if it has one."""
+    bucket = context.records.buckets.by_id.get(record_id[0])
+    key = record_id[1].decode(errors="replace")
+    name, version = key.partition("\0")[0], version_id_of(key)
+    path = repr(name if bucket is None else f"{bucket.name}/{name}")
+    return path if version in ("", NULL) else f"{path} (version {version})"
+
+
+async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace: Pace) -> None:
+    """Return once `owner` has read this record, or a later one, back from its disk.
+
+    It gets the record first if its own is older or corrupt. Raises `DynamoError`.
+    """
+    with suppress(Corrupt):
+        if await _has_record(context, owner, merge):
+            return
+    await deliver_what_survives(context, owner, merge, pace)
+    if not await _has_record(context, owner, merge):
+        raise NotReady(f"{owner} has not stored the record.")
+
+
+async def _has_record(context: RepairContext, owner: str, merge: Merge) -> bool:
+    read = Read(merge.bucket_id, merge.key, True, is_background=True)
+    reply = await context.ask(owner, read, ReadReply, "a record")
+    return reply.record.covers(merge.record, latest=merge.latest)
+
+
+async def deliver_what_survives(
+    context: RepairContext, owner: str, merge: Merge, pace: Pace | None
+) -> None:
+    """Deliver a record of this node with every chunk that still exists.
+
+    Raises `ChunkUnavailable` if a member cannot tell whether it has a chunk.
+    """
+    view, target = context.view, context.view.replica(owner)
+    with suppress(MissingChunks):
+        await deliver_record(view, target, merge, pace)
+        return
+    source = partial(fetch_chunk, holders=[view.replica(view.name), *other_members(view, owner)])
+    lost = []
+    for digest in sorted(merge.record.chunk_digests()):
+        try:
+            await send_missing_chunks(target, [digest], source, memory=view.transfers, pace=pace)
+        except MissingChunks:
+            lost.append(digest)
+    if not context.records.read(merge.bucket_id, merge.key).chunk_digests().issuperset(lost):
+        raise NotReady("The file changed while it was being copied.")
+    await target.call(
+        MergeDamaged(merge.bucket_id, merge.key, merge.record, merge.latest, tuple(lost))
+    )

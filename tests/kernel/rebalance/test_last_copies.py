@@ -1,0 +1,150 @@
+"""A ring change never gives up data on the strength of an error."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+from twisted.internet.defer import fail
+
+from dynamo.errors import Corrupt, MissingChunks, StorageFault
+from dynamo.kernel.rebalance.partition_pull import BLOCKED_RETRY_S
+from tests.kernel.rebalance.test_cleanup import clear
+from tests.kernel.rebalance.test_disk_recovery import refill, wiped
+from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer
+from tests.kernel.replica.test_verified_chunks import BODY, spoil, with_a_spare_copy
+from tests.support.cluster import TestCluster
+
+
+@pytest.fixture(params=["permission", "I/O error"])
+def break_reads(request, monkeypatch):
+    """Return a function that makes a node's chunks unreadable until `monkeypatch.undo()`."""
+
+    def read(*_):
+        if request.param == "permission":
+            return fail(StorageFault("The disk cannot read it."))
+        error = Corrupt("The disk cannot read it.")
+        error.__cause__ = OSError(errno.EIO, "Input/output error")
+        return fail(error)
+
+    return lambda node: monkeypatch.setattr(node.chunks, "read", read)
+
+
+def only_owner_leaves() -> tuple[TestCluster, str, str]:
+    """Return a cluster, the only owner of "k", and its future owner."""
+    cluster = cluster_of(2, 2, n=1)
+    old, new = cluster.ranking("k")
+    cluster.put(old, "k", BODY)
+    cluster.change(new)
+    return cluster, old, new
+
+
+def retry(cluster: TestCluster) -> list[str]:
+    cluster.pass_time(BLOCKED_RETRY_S)
+    return transfer(cluster)
+
+
+def test_a_peer_tells_absent_corrupt_and_unreadable_chunks_apart(break_reads) -> None:
+    cluster, old, new = only_owner_leaves()
+    digest, peer = (
+        next(iter(cluster.nodes[old].chunks.stored)),
+        cluster.nodes[new].view.replica(old),
+    )
+
+    def read() -> type:
+        return cluster.wait(peer.read_chunk(digest).addErrback(lambda failure: failure.type))
+
+    spoil(cluster, old)
+    assert [read(), read()] == [Corrupt, MissingChunks]
+    break_reads(cluster.nodes[old])
+    assert read() is StorageFault
+
+
+@pytest.mark.parametrize("remedy", ["fix", "store again", "delete"])
+def test_unreadable_chunks_block_a_change_until_its_advice_is_followed(
+    break_reads, monkeypatch, remedy
+) -> None:
+    cluster, old, new = only_owner_leaves()
+    break_reads(cluster.nodes[old])
+    for _ in range(10):
+        assert retry(cluster) == []
+    why = cluster.nodes[new].transfer.why_waiting()
+    assert f"'b/k' cannot be copied: {old}: The disk cannot read it." in why
+    if remedy == "fix":
+        monkeypatch.undo()
+    elif remedy == "store again":
+        cluster.put(old, "k", BODY)
+    else:
+        cluster.delete(old, "k")
+    assert retry(cluster) == cluster.names
+    assert len(cluster.nodes[new].chunks.stored) == (0 if remedy == "delete" else 2)
+
+
+def test_a_recovery_waits_for_unreadable_chunks_across_a_restart(break_reads, monkeypatch) -> None:
+    cluster = TestCluster(2, n=2)
+    cluster.put("n1", "k", BODY)
+    (node,) = wiped(cluster, "n1")
+    break_reads(cluster.nodes["n2"])
+    for _ in range(3):
+        assert not refill(cluster, node)
+        assert "'b/k' cannot be copied" in node.refilling.waits_for
+        node = cluster.restart("n1")
+    monkeypatch.undo()
+    assert refill(cluster, node)
+    assert len(node.chunks.stored) == 2
+
+
+@pytest.mark.parametrize("is_hinted", [False, True])
+def test_a_damaged_file_moves_with_its_surviving_chunks_and_awaits_repair(is_hinted) -> None:
+    cluster = cluster_of(2, 2, n=1)
+    old, new = cluster.ranking("k")
+    if is_hinted:
+        old, new = new, old
+        cluster.cut(new)
+    cluster.put(old, "k", BODY)
+    cluster.heal()
+    stored = cluster.nodes[old].chunks.stored
+    digest = min(stored)
+    data = stored.pop(digest)
+    cluster.change(new)
+    assert transfer(cluster) == cluster.names
+    assert cluster.nodes[new].owned("k").siblings()
+    assert cluster.nodes[new].chunks.stored == stored
+    stored[digest] = data
+    cluster.mend(new)
+    assert cluster.nodes[new].chunks.has(digest)
+
+
+def test_a_leaving_member_stays_until_an_owner_has_intact_chunks(break_reads, monkeypatch) -> None:
+    """The Merkle trees are equal, so the owner that stays pulls nothing."""
+    cluster = cluster_of(2, 2, n=2)
+    cluster.put("n1", "k", BODY)
+    spoil(cluster, "n2")
+    break_reads(cluster.nodes["n1"])
+    cluster.change("n2")
+    for _ in range(3):
+        assert retry(cluster) == ["n2"]
+    assert "'b/k' cannot be handed over" in cluster.nodes["n1"].transfer.why_waiting()
+    monkeypatch.undo()
+    assert retry(cluster) == cluster.names
+    assert cluster.nodes["n2"].chunks.stored == cluster.nodes["n1"].chunks.stored
+
+
+def test_a_leaving_member_hands_over_records_that_it_does_not_own() -> None:
+    cluster, owner, other = with_a_spare_copy()
+    spoil(cluster, owner)
+    cluster.change(*(name for name in cluster.names if name != other))
+    assert transfer(cluster) == cluster.names
+    assert cluster.nodes[owner].chunks.stored == cluster.nodes[other].chunks.stored
+
+
+def test_the_cleanup_keeps_a_record_whose_owner_has_a_corrupt_one() -> None:
+    cluster = cluster_of(2, 2, n=1)
+    owner, other = cluster.ranking("k")
+    cluster.put(owner, "k", b"small", options={"n": 2, "w": 2})
+    cluster.nodes[owner].damage("k")
+    assert clear(cluster, other) == 0
+    cluster.mend(owner)
+    cluster.pass_time(BLOCKED_RETRY_S)
+    assert clear(cluster, other) == 1
+    assert cluster.bodies(owner, "k") == [b"small"]
