@@ -34,6 +34,7 @@ from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.http_client.own_ports import OwnPorts
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.disks.api import DisksApi
+from dynamo.features.disks.salvage import DiskSalvage
 from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
@@ -137,6 +138,8 @@ class Features:
         kernel.replica.local.handlers.update(self.processes.handlers())
         self.disks = DiskService(kernel, preparation.host_directory, self.codes.forecasts)
         self.access = AccessControl(kernel, preparation, sealing)
+        self.salvage = DiskSalvage(kernel, self.codes.moving)
+        kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrap(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
@@ -192,7 +195,7 @@ class Features:
         yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app
-        yield DisksApi(self.disks).app
+        yield DisksApi(self.disks, self.salvage).app
         yield from self.access.routes()
         yield SecretApi(self.secret, config.cluster.name).app
         yield ConsoleApi(host_of(view.name), config.cluster.name).app

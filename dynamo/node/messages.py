@@ -6,6 +6,7 @@ from dynamo.features.audit import messages as audit
 from dynamo.features.codes import messages as codes
 from dynamo.features.conditions import messages as conditions
 from dynamo.features.deliveries import messages as deliveries
+from dynamo.features.disks import messages as disks
 from dynamo.features.feed import messages as feed
 from dynamo.features.first_release import messages as first_release
 from dynamo.features.first_release.substitutes import SUBSTITUTES
@@ -19,6 +20,7 @@ PEER_MESSAGES = MessageTable(
     codes.MESSAGES,
     conditions.MESSAGES,
     deliveries.MESSAGES,
+    disks.MESSAGES,
     feed.MESSAGES,
     first_release.MESSAGES,
     multicore.MESSAGES,

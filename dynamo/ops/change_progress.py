@@ -20,14 +20,16 @@ def change_progress(kernel: Kernel) -> RingChangeStatus:
 def underway(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
     """Return how far a change of the ring is, from the report of each member.
 
-    Of the processes of a host that wait, the first one speaks for all.
+    Of the processes of a host that wait, the one with the most detailed reason speaks for all.
     """
     all_moved = list(reports.values())
     waiting = by_host(name for name, moved in reports.items() if moved.why)
     known = [moved.progress for moved in all_moved if moved.progress is not None]
     seconds = [p.seconds_left for p in known if p.seconds_left is not None]
     return RingChangeStatus(
-        waits_for=tuple(reports[names[0]].why for names in waiting.values()),
+        waits_for=tuple(
+            max((reports[name].why for name in names), key=len) for names in waiting.values()
+        ),
         transfers=tuple(move for moved in all_moved for move in moved.moves),
         partitions_left=sum(progress.partitions_left for progress in known),
         bytes=sum(progress.bytes for progress in known),

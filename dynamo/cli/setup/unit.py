@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 
 import click
 
@@ -13,6 +14,25 @@ from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.text.text import unquote
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
+DATA_DIR = "/var/lib/dynamo"
+MOUNT_TABLES = ("/proc/self/mounts", "/etc/fstab")
+USER = "dynamo"
+ADD_USER = f"useradd --system --home-dir {DATA_DIR} --shell /usr/sbin/nologin {USER}"
+
+STATIC_USER = f"""\
+# Create this user with: {ADD_USER}
+User={USER}
+ProtectSystem=strict
+ProtectHome=read-only
+PrivateTmp=yes
+NoNewPrivileges=yes
+RestrictSUIDSGID=yes
+RemoveIPC=yes"""
+
+DYNAMIC_USER = f"""\
+# systemd keeps the data in /var/lib/private/dynamo, and makes {DATA_DIR} a link to it.
+# If you mount a disk at {DATA_DIR} before the first start, run `dynamo unit` again.
+DynamicUser=yes"""
 
 UNIT = """\
 # Save this as /etc/systemd/system/dynamo.service. Then run:
@@ -24,6 +44,7 @@ UNIT = """\
 Description=A node of the dynamo object store
 Wants=network-online.target
 After=network-online.target
+RequiresMountsFor=/var/lib/dynamo
 
 [Service]
 # The start is complete when the ports are open. `systemctl status` says if the node serves clients.
@@ -36,7 +57,7 @@ TimeoutStopSec=30
 Restart=on-failure
 # A node with several processes starts one again by itself.
 OOMPolicy=continue
-DynamicUser=yes
+{user}
 StateDirectory=dynamo
 # Other users of this machine must not read the files.
 StateDirectoryMode=0700
@@ -83,9 +104,13 @@ def command(conf: str, processes: str | None) -> None:
         )
     line = " ".join(_quoted(word) for word in (twistd, *options))
     count = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
+    user = STATIC_USER if _needs_static_user() else DYNAMIC_USER
     click.echo(
-        UNIT.format(twistd=twistd, conf=options[-1], command=line, processes=count), nl=False
+        UNIT.format(twistd=twistd, conf=options[-1], command=line, processes=count, user=user),
+        nl=False,
     )
+    if user == STATIC_USER and not _has_user():
+        click.echo(f"Create the user of the service before you start it: {ADD_USER}", err=True)
     closed = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
     if closed:
         click.echo(
@@ -93,6 +118,27 @@ def command(conf: str, processes: str | None) -> None:
             "another folder, such as /opt/dynamo.",
             err=True,
         )
+
+
+def _needs_static_user() -> bool:
+    """Return True if the service has a user, or systemd could not move its data directory.
+
+    For a dynamic user, systemd renames the directory, which fails for a mount point.
+    """
+    if os.path.islink(DATA_DIR):
+        return not os.readlink(DATA_DIR).endswith("private/dynamo")
+    return _has_user() or any(map(_mounts_data_dir, MOUNT_TABLES))
+
+
+def _mounts_data_dir(table: str) -> bool:
+    with suppress(OSError), open(table, errors="replace") as lines:
+        rows = (line.partition("#")[0].split() for line in lines)
+        return any(len(row) > 1 and row[1].rstrip("/") == DATA_DIR for row in rows)
+    return False
+
+
+def _has_user() -> bool:
+    return os.path.expanduser(f"~{USER}") != f"~{USER}"
 
 
 def _quoted(path: str) -> str:

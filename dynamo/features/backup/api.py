@@ -110,6 +110,17 @@ class BackupApi:
         except MissingChunks:
             raise Refused("missing", CONTENT_MISSING) from None
 
+    @app.route("/v1/backup/verify", methods=["POST"])
+    @_described(Refused("replaced", "The version is gone."))
+    async def verify_content(self, request: Request) -> Answer:
+        """Tell whether a range of a large file can be read, without sending it."""
+        wanted = await _read(request, exchange.ContentWanted)
+        _check_name(wanted.key, wanted.version_id)
+        if wanted.stop - wanted.start > exchange.SEGMENT_BYTES:
+            raise TooLarge("range", exchange.SEGMENT_BYTES)
+        source = await self._source(wanted)
+        return _answer(await source.is_readable(wanted))
+
     @app.route("/v1/backup/entries", methods=["POST"])
     @_described()
     async def restore_entries(self, request: Request) -> Answer:
@@ -133,8 +144,8 @@ class BackupApi:
         wanted = await _read(request, exchange.RecordsToRestore)
         for record in wanted.records:
             _check_name(record.key, record.version_id)
-        target, overwrites = await self._target(wanted), wanted.overwrites
-        return _answer(await target.restore(wanted.records, request.body, overwrites=overwrites))
+        target = await self._target(wanted)
+        return _answer(await target.restore(wanted, request.body))
 
     @app.route("/v1/backup/uploads", methods=["POST"])
     @_described()

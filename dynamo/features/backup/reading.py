@@ -15,6 +15,7 @@ from dynamo.features.backup.rules.saved import (
     StoredPiece,
     describe_version,
 )
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
@@ -29,6 +30,8 @@ from dynamo.runtime.outcomes import results_in_batches
 
 LISTED_MAX = 1000
 """Records and siblings that one listing looks at, also deleted ones."""
+
+VERIFIED_AT_ONCE = 4
 
 CONTENT_MISSING = "No node that answers has all of its content."
 
@@ -106,13 +109,36 @@ class BackupSource:
 
     async def stream(self, wanted: ContentWanted) -> AsyncIterator[bytes]:
         """Return bytes of a version as they are stored. Raise `Refused` if it is gone."""
-        options, contents = safe_options(self.coordinator, self.bucket), self.coordinator.contents
+        found, stored = await self._find_stored(wanted)
+        return self.coordinator.contents.stream(found, stored, wanted.start, wanted.stop)
+
+    async def is_readable(self, wanted: ContentWanted) -> bool:
+        """Return True if a range of a version can be read. Raise `Refused` if the version is gone.
+
+        This goes on after an error, so that the nodes learn of every chunk that needs repair.
+        """
+        found, stored = await self._find_stored(wanted)
+
+        async def read(start: int) -> bool:
+            stop = min(start + CHUNK_BYTES, wanted.stop)
+            try:
+                async for _ in self.coordinator.contents.stream(found, stored, start, stop):
+                    pass
+            except MissingChunks:
+                return False
+            return True
+
+        starts = range(wanted.start, wanted.stop, CHUNK_BYTES)
+        return all(await results_in_batches(map(read, starts), VERIFIED_AT_ONCE))
+
+    async def _find_stored(self, wanted: ContentWanted) -> tuple[ReadResult, Version]:
+        """Return a version without its key, so that reading it does not decrypt it."""
+        options = safe_options(self.coordinator, self.bucket)
         read = self.coordinator.replicas.read
         found = await read(self.bucket, wanted.key, options, wanted.version_id)
         for version in found.record.siblings():
             is_wanted = (version.stamp, version.etag) == (wanted.stamp, wanted.etag)
             if is_wanted and wanted.start < wanted.stop <= version.size:
                 meta = {name: text for name, text in version.meta.items() if name != KEY_META}
-                stored = replace(version, meta=meta)
-                return contents.stream(found, stored, wanted.start, wanted.stop)
+                return found, replace(version, meta=meta)
         raise Refused("replaced", "Clients have replaced it each time before it could be read.")

@@ -1,7 +1,8 @@
 """The records of a backup, as a restore stores them.
 
 A version keeps its stamp, its id and its stored bytes, and gets a new dot. With its old stamp it
-loses to whatever a client writes meanwhile.
+loses to whatever a client writes meanwhile. A version that is listed but unreadable is replaced
+by its saved copy in the same way.
 """
 
 from __future__ import annotations
@@ -11,16 +12,25 @@ from contextlib import ExitStack
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest, DynamoError, NotReady, StorageFull
+from dynamo.errors import (
+    BadRequest,
+    Corrupt,
+    DynamoError,
+    NotReady,
+    QuorumNotMet,
+    Refused,
+    StorageFull,
+)
 from dynamo.features.backup.reading import safe_options
 from dynamo.features.backup.rules.exchange import (
     SEGMENT_BYTES,
     RecordOutcome,
+    RecordsToRestore,
     SegmentToStore,
     SegmentUpload,
     UploadWanted,
 )
-from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
 from dynamo.features.backup.rules.saved import (
     SavedRecord,
     SavedVersion,
@@ -44,12 +54,15 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
-from dynamo.kernel.model.record import Context, Version
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
+from dynamo.kernel.wire.peer_messages import Read
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import all_outcomes, results_in_batches
 
 UPLOADS_MAX = 1000
 """Uploads of one file among which that of a content is looked for."""
+
+_RESTORE_BESIDE = "Restore it into another bucket with --as NAME."
 
 
 class BodySection:
@@ -85,24 +98,25 @@ class RestoreTarget:
     def __attrs_post_init__(self) -> None:
         self._options = safe_options(self.coordinator, self.bucket)
 
-    async def restore(
-        self, records: list[SavedRecord], body: ByteSource, *, overwrites: bool
-    ) -> list[RecordOutcome]:
+    async def restore(self, asked: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
         """Store records. `body` has their large contents. Raises `StorageFull`."""
+        records = asked.records
         is_streamed = any(_is_large(version) for each in records for version in each.versions)
-        work = (self._try(record, body, overwrites) for record in records)
+        work = (self._try(record, body, asked) for record in records)
         outcomes = (
             await results_in_batches(work, 1) if is_streamed else await results_in_batches(work)
         )
         await self.coordinator.closing.require_open(self.bucket)
         return outcomes
 
-    async def _try(self, saved: SavedRecord, body: ByteSource, overwrites: bool) -> RecordOutcome:
+    async def _try(
+        self, saved: SavedRecord, body: ByteSource, asked: RecordsToRestore
+    ) -> RecordOutcome:
         sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
         try:
             # No tombstone is purged between the read and the write.
             with self.coordinator.replicas.in_flight.work():
-                outcome = await self._restore(saved, sections, overwrites)
+                outcome = await self._restore(saved, sections, asked)
             for version in saved.versions:
                 if version.upload_id:
                     name = self.bucket.name
@@ -116,7 +130,7 @@ class RestoreTarget:
         return outcome
 
     async def _restore(
-        self, saved: SavedRecord, sections: list[BodySection], overwrites: bool
+        self, saved: SavedRecord, sections: list[BodySection], asked: RecordsToRestore
     ) -> RecordOutcome:
         coordinator, properties = self.coordinator, self.bucket.properties
         keeps_latest = properties.conflicts == "latest"
@@ -124,31 +138,59 @@ class RestoreTarget:
             return RecordOutcome("failed", "It has siblings, and the bucket keeps none.")
         if saved.version_id != NULL and not has_versions(properties):
             return RecordOutcome("failed", "It is a version, and the bucket keeps none.")
-        read = coordinator.replicas.read
-        held = (await read(self.bucket, saved.key, self._options, saved.version_id)).record
+        held = await self._read_held(saved)
+        damaged: dict[int, Version] = {}
         context: Context = {}
         wanted = missing_versions(saved.versions, [describe_version(v) for v in held.siblings()])
         if wanted is None:
-            if not overwrites:
+            if not asked.overwrites:
                 return RecordOutcome("differs")
             for present in held.siblings():
                 if why := why_locked(present, coordinator.wall_ms(), bypass=False):
                     return RecordOutcome("locked", why)
             wanted, context = list(range(len(saved.versions))), held.context
+        elif unreadable := asked.repairs.get(saved.name):
+            damaged, context = _plan_repair(saved, held, unreadable)
+            wanted += damaged
         # Where the highest stamp wins, the version has to beat the delete that it undoes.
         stamps = [max(v.stamp, v.place[0]) for v in held.versions if keeps_latest]
         least = max(stamps, default=0) + 1
         for number, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
             if number in wanted:
-                await self._write(saved, version, section, max(version.stamp, least), context)
+                stamp = max(version.stamp, least)
+                await self._write(saved, version, section, stamp, context, damaged.get(number))
                 context = {}
             await section.skip()
         return RecordOutcome("restored" if wanted else "same")
 
+    async def _read_held(self, saved: SavedRecord) -> Record:
+        """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
+        replicas, view = self.coordinator.replicas, self.coordinator.view
+        try:
+            found = await replicas.read(self.bucket, saved.key, self._options, saved.version_id)
+        except QuorumNotMet:
+            read = Read(self.bucket.bucket_id, saved.name.encode(), True)
+            copies = replicas.quorum_for(self.bucket, self._options, "read").n
+            owners = view.ring.owners(view.ring.partition(read.bucket_id, read.key), copies)
+            outcomes = await all_outcomes(view.replica(name).call(read) for name in owners)
+            if all(not ok and result.check(Corrupt) for ok, result in outcomes):
+                return EMPTY
+            raise
+        return found.record
+
     async def _write(
-        self, record: SavedRecord, saved: SavedVersion, rest: ByteSource, stamp: int, seen: Context
+        self,
+        record: SavedRecord,
+        saved: SavedVersion,
+        rest: ByteSource,
+        stamp: int,
+        seen: Context,
+        damaged: Version | None,
     ) -> None:
-        """Store one version. `rest` is the streamed part of its content."""
+        """Store one version. `rest` is the streamed part of its content.
+
+        `damaged` is the unreadable version that it replaces, if any.
+        """
         coordinator, bucket, key = self.coordinator, self.bucket, record.name.encode()
         replicas = coordinator.replicas
         quorum, write = replicas.quorum_for(bucket, self._options, "write"), replicas.write_id(None)
@@ -179,12 +221,20 @@ class RestoreTarget:
                 draft = await receive(join_chunks(parts, part_list, members), in_chunks=True)
             if draft.size != saved.size:
                 raise BadRequest("bad_body", "The content does not have the size of its version.")
+            if damaged is not None:
+                self._check_lock(damaged, draft)
             quorum = replicas.quorum_for(bucket, self._options, "write")
             draft = finish_draft(draft, saved, stamp)
             await replicas.write(WriteOrder(bucket.bucket_id, key, draft, seen, quorum))
             undo.pop_all()
         for received in bodies:
             coordinator.contents.release_fallbacks(received, bucket, key, quorum)
+
+    def _check_lock(self, damaged: Version, draft: Version) -> None:
+        """Refuse to repair a locked version unless digests prove that the content is the same."""
+        why = why_locked(damaged, self.coordinator.wall_ms(), bypass=False)
+        if why and (draft.chunks, draft.body) != (damaged.chunks, damaged.body):
+            raise Refused("locked", f"{why} {_RESTORE_BESIDE}")
 
     async def _read_segments(self, key: str, saved: SavedVersion) -> list[Version]:
         read = self.coordinator.replicas.read
@@ -216,6 +266,28 @@ class RestoreTarget:
     async def _put(self, key: str, body: ByteSource) -> None:
         upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
         await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
+
+
+def _plan_repair(
+    saved: SavedRecord, held: Record, unreadable: list[int]
+) -> tuple[dict[int, Version], Context]:
+    """Return the versions to write again, by their number in `saved`, and the context for that.
+
+    Raises `Refused` if that would also replace a sibling which the backup does not have.
+    """
+    others, matched = list(held.siblings()), dict[int, Version]()
+    for number, version in enumerate(saved.versions):
+        if same := [each for each in others if is_same_version(version, describe_version(each))]:
+            matched[number] = same[0]
+            others.remove(same[0])
+    if not others:
+        return matched, held.context
+    context: Context = {}
+    for number in filter(matched.__contains__, unreadable):
+        context = join_contexts(context, {matched[number].actor: matched[number].counter})
+    if any(each.counter <= context.get(each.actor, 0) for each in others):
+        raise Refused("siblings", f"Its repair would replace a sibling. {_RESTORE_BESIDE}")
+    return {n: v for n, v in matched.items() if v.counter <= context.get(v.actor, 0)}, context
 
 
 def _is_large(version: SavedVersion) -> bool:

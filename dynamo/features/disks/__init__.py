@@ -7,7 +7,9 @@
     start.py             takes the folders of `node.disks` into the list
     roster.py            tells the supervisor which disks to run processes for
     service.py, api.py   change the list while the node runs
-    verb.py, status_table.py   `dynamo disk`
+    retired_disk.py      reads a disk that was given up
+    salvage.py, messages.py   repair damaged files from such a disk
+    verb.py, status_table.py, salvage_client.py   `dynamo disk`
 
 It plugs into `dynamo.features.multicore` as a `Roster`, and gives the kernel its `HostDisks`.
 docs/internals/features/disks.md explains the design.

@@ -1,10 +1,12 @@
-"""The route that changes the disks of a node. `GET /v1/cluster` lists them."""
+"""The routes that change and salvage the disks of a node. `GET /v1/cluster` lists them."""
 
 from __future__ import annotations
 
 import attrs
+import msgspec
 
 from dynamo.errors import Refused
+from dynamo.features.disks.salvage import DiskSalvage, SalvageProgress, SalvageRequest
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
@@ -13,14 +15,19 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.rest.json_body import read_json
 
+UNHEARD_S = 60.0
+"""Seconds after which a salvage ends if its client acknowledges nothing."""
+
+_LINES = "application/x-ndjson"
 _REFUSED = Refused("bad_folder", "The folder cannot be a disk. Other codes name other reasons.")
 
 
 @attrs.define(eq=False)
 class DisksApi:
-    """The route `/v1/disks`."""
+    """The routes below `/v1/disks`."""
 
     service: DiskService
+    salvage: DiskSalvage
 
     app = ApiRoutes()
 
@@ -35,4 +42,25 @@ class DisksApi:
         """Add, replace or remove a disk of this node. `/v1/cluster` shows the progress."""
         asked = await read_json(request, DiskChange)
         require_client(request.has_client_left)
-        return json_answer(await self.service.change(asked), 200 if asked.dry_run else 202)
+        plan = await self.service.change(asked)
+        if not (asked.dry_run or plan.restarts):
+            await self.service.wait_until_published()
+        return json_answer(plan, 200 if asked.dry_run else 202)
+
+    @app.route("/v1/disks/salvage", methods=["POST"])
+    @describe(
+        "Node",
+        body=SalvageRequest,
+        answers={200: Returned({_LINES: SalvageProgress}, "Progress lines. The last is done.")},
+        errors=(_REFUSED,),
+    )
+    async def salvage_disk(self, request: Request) -> None:
+        """Repair damaged files from a disk or data directory that was given up."""
+
+        async def report(progress: SalvageProgress) -> None:
+            require_client(request.has_client_left)
+            if not request.startedWriting:
+                request.begin_endless(200, [(b"Content-Type", _LINES.encode())], UNHEARD_S)
+            await request.send(msgspec.json.encode(progress) + b"\n")
+
+        await self.salvage.run(await read_json(request, SalvageRequest), report)

@@ -160,11 +160,18 @@ class DiskRoster(Roster):
         """Return True if a disk should have a process.
 
         One that hangs or is read-only keeps the process that it has, which serves what it can.
+        That ends when its member is out of the ring, which a failed disk cannot record itself.
         """
+        if disk.state != "stays" and self._is_out_of_ring(disk) and self._fault(disk):
+            return False
         seen = self._seen.get(disk.folder, SILENT)
         if disk.index in self._running:
             return seen is SILENT or is_at(disk, seen)
         return is_at(disk, seen) and not seen.is_read_only
+
+    def _is_out_of_ring(self, disk: ListedDisk) -> bool:
+        first = self._first
+        return first is not None and 0 in first.in_ring and disk.index not in first.in_ring
 
     def _fault(self, disk: ListedDisk) -> str:
         if disk.folder and disk.folder not in self._seen:

@@ -16,6 +16,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, Refused
@@ -50,6 +51,9 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
 from dynamo.text.phrases import spoken_names, spoken_size
+
+POLL_S, POLLS_MAX = 0.1, 40
+"""How often a request checks whether the supervisor has picked up its change."""
 
 
 class DiskChange(msgspec.Struct, forbid_unknown_fields=True):
@@ -156,6 +160,18 @@ class DiskService:
             why = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
             raise Refused("bad_folder", why) from None
         return made
+
+    async def wait_until_published(self) -> None:
+        """Wait a few seconds at most until this node's status shows the stored list of disks."""
+        env, view = self.kernel.env, self.kernel.cluster.view
+        for _ in range(POLLS_MAX):
+            with suppress(OSError):
+                stored = await env.in_thread(partial(folders.read_list, self.data_dir))
+                wanted = [disk.with_fault("") for disk in stored.disks] if stored else []
+                if [replace(disk, fault="") for disk in env.disks.listed] == wanted:
+                    await view.refresh()
+                    return
+            await deferLater(env.reactor, POLL_S)
 
     def _check(self, asked: DiskChange) -> None:
         view = self.kernel.cluster.view

@@ -1,9 +1,10 @@
-"""The verbs `dynamo disk list`, `add`, `replace` and `remove`."""
+"""The verbs `dynamo disk list`, `add`, `replace`, `remove` and `salvage`."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -14,8 +15,12 @@ from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.option_types import SIZE
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_text
+from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
 from dynamo.text.phrases import names, printable, size
+
+SHOWN_S, POLL_S = 120.0, 0.2
+"""How long and how often a command looks for its change. The node may have to restart for it."""
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _size = click.option(
@@ -34,7 +39,7 @@ _dry_run = click.option("--dry-run", is_flag=True, help="Only say what would hap
 
 @click.group()
 def command() -> None:
-    """List the disks of the nodes, and add, replace or remove one.
+    """List the disks of the nodes, and add, replace, remove or salvage one.
 
     A disk is a folder on its node, named by its absolute path. The node goes on serving.
     """
@@ -103,6 +108,19 @@ def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) 
     _change(session, {"node": name, "remove": folder, **options}, yes)
 
 
+@command.command("salvage")
+@_node
+@click.argument("folder")
+@with_cluster
+def salvage(session: Session, name: str, folder: str) -> None:
+    """Repair damaged files from a disk or data directory that was given up.
+
+    Mount it on any node, and name that node and the folder. The folder is only read. The cluster
+    takes the chunks and fragments that its files lack, so no deleted file comes back.
+    """
+    run_salvage(session, _client_of(session, name), name, folder)
+
+
 def _change(session: Session, change: Json, yes: bool) -> None:
     """Say what a change does, ask if it costs anything, and make it."""
     client = _client_of(session, change["node"])
@@ -117,7 +135,27 @@ def _change(session: Session, change: Json, yes: bool) -> None:
     text = "The change has begun. `dynamo wait` ends when the data has moved."
     if plan["removed"] and not plan["is_lost"]:
         text += " Leave the old disk in until `dynamo disk list` shows it no more."
-    session.print_or_say(_send(client, change), text)
+    answer = _send(client, change)
+    _wait_until_shown(session, change["node"], answer.json())
+    session.print_or_say(answer, text)
+
+
+def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
+    """Return when the cluster's status shows a change, so that `dynamo wait` cannot miss it."""
+    client, deadline = session.client(), session.timing.now() + SHOWN_S
+    while session.timing.now() < deadline:
+        with suppress(Failure):
+            members = [each for each in client.cluster().json()["members"] if each["name"] == node]
+            staying = {
+                disk["name"] for _, disk in list_disks(members) if disk["state"] != "leaving"
+            }
+            if staying and plan["removed"] not in staying and plan["added"] in (None, *staying):
+                return
+        session.timing.sleep(POLL_S)
+    raise Failure(
+        f"{printable(node)} has stored the change, but does not show it yet. Leave all disks in "
+        "place, and check `dynamo disk list` and the node's log."
+    )
 
 
 def _client_of(session: Session, name: str) -> NodeClient:

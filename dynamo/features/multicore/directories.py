@@ -17,7 +17,7 @@ from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.other_parts import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.storage.disk.files import sync_directory
-from dynamo.kernel.storage.disk.set_aside import has_entries
+from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, UNCLAIMED, has_entries
 
 HANDED_OVER = "handed_over"
 """The file that says that a directory is to be deleted. It is deleted last."""
@@ -51,9 +51,19 @@ def note_handed_over(folder: Path) -> None:
     sync_directory(str(folder))
 
 
-def delete(folder: Path) -> None:
-    """Delete the directory of a member that has handed over its data. This may take long."""
+def delete(folder: Path) -> Path | None:
+    """Delete the directory of a member that has handed over its data. This may take long.
+
+    What the member had set aside was not handed over, and is kept. Return its folder, if any.
+    """
     note_handed_over(folder)
+    aside = [path.parent for path in folder.glob(f"store/{DAMAGED}*/{LOST_FILES}")]
+    aside += filter(has_entries, [folder / "chunks" / UNCLAIMED])
+    kept = _make_kept(folder) if aside else None
+    for path in aside:
+        assert kept is not None
+        (kept / path.parent.name).mkdir(exist_ok=True)
+        shutil.move(path, kept / path.parent.name)
     for path in (folder / part for part in _PARTS):
         if path.is_dir():
             for inner in path.iterdir():
@@ -66,12 +76,18 @@ def delete(folder: Path) -> None:
     (folder / HANDED_OVER).unlink()
     with suppress(OSError):
         folder.rmdir()
+    return kept
+
+
+def _make_kept(folder: Path) -> Path:
+    kept = next(path for n in count(1) if not (path := folder / f"{KEPT}-{n}").exists())
+    kept.mkdir()
+    return kept
 
 
 def set_aside(folder: Path) -> Path:
     """Move the data of a member out of the way of a new one. Return the folder that has it now."""
-    kept = next(path for n in count(1) if not (path := folder / f"{KEPT}-{n}").exists())
-    kept.mkdir()
+    kept = _make_kept(folder)
     for part in _PARTS:
         with suppress(FileNotFoundError):
             (folder / part).rename(kept / part)

@@ -92,8 +92,6 @@ class Member:
         self._timer: IDelayedCall | None = None
         self._pause_s = LOOK_S
         self._is_stopping = self._is_retiring = False
-        self._joining_in: int | None = None
-        """The version of the last layout in which this member was joining."""
         self._token, self._handles = start.token, start.lanes
         self._sender: RequestSender | None = None
         self._receiver: RequestReceiver | None = None
@@ -168,9 +166,6 @@ class Member:
             self._sender.keeps_clients = self._node.client_ports.is_open
 
     def _ring_changed(self) -> None:
-        layout, name = self._node.kernel.cluster.view.layout, self._config.node.name
-        if layout.knows(name) and layout.role(name) == "joining":
-            self._joining_in = layout.version
         self._pause_s = LOOK_S
         self._look_in(0.0)
 
@@ -221,9 +216,8 @@ class Member:
         return tuple(disk for disk in disks if disk.size or (disk.index and has_disks))
 
     def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
-        # If a join is called off, the old owners have all files, because writes went to both.
-        is_called_off = self._joining_in == layout.version - 1
-        is_spare = (is_called_off or records.is_empty()) and not records.hints.has_any()
+        # After a cancelled join nobody has verified that the old owners still have these files.
+        is_spare = records.is_empty() and not records.hints.has_any()
         left = supervisor_messages.Left(
             has_handed_over or is_spare, 0 in self._find_in_ring(layout)
         )

@@ -290,7 +290,8 @@ class HostSupervisor(Service):
             else:
                 log.warn(
                     "The member of process {number} is no longer in the ring. Its data is kept in "
-                    "{folder}. Delete that when you know that the cluster lacks no file.",
+                    "{folder}, where `dynamo disk salvage` can read it. Delete that folder when "
+                    "you know that the cluster lacks no file.",
                     number=index + 1,
                     folder=kept,
                 )

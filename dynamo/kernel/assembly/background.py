@@ -80,7 +80,7 @@ class BackgroundTasks:
         self.disk_recovery = DiskRecovery(puller, node_state, look_s)
         puller = PartitionPuller(context, RecoveryProgress(view.name), clock, self._sources(), True)
         self.transfer = OwnershipTransfer(
-            puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies
+            puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies, isolated
         )
         self.cleanup = Cleanup(context, node_state, clock)
         self._build_disk_repair(settings, env, bucket_changes.defaults)

@@ -4,11 +4,14 @@ Its directory is erased when it has left. That the future owners have pulled the
 enough: equal Merkle trees say nothing about chunks, and nobody pulls the records that this member
 still keeps from an earlier ring. So the member walks through all its records. For each, one future
 owner has to read the record and its chunks back from disk, and is sent whatever it lacks.
+
+Deleted buckets come first, because they may have files that belong to a later bucket of their name.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from itertools import islice
 
 import attrs
@@ -16,14 +19,15 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, NotReady
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE, confirm_record, describe_file
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.kernel.replica.transfer import Pace
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.wire.peer_messages import Merge
 from dynamo.runtime.outcomes import all_results
 
@@ -39,12 +43,15 @@ class Drain:
     """One walk through the records of this member, which is not in the ring `coming`."""
 
     context: RepairContext
+    isolated: IsolatedFiles
     coming: Ring
     clock: IReactorTime
     pace: Pace
 
-    _cursors: list[RecordId] = attrs.field(init=False)
-    """The buckets that are left, each with the key at which its walk continues."""
+    _cursors: list[tuple[str, bytes, bytes]] = attrs.field(init=False)
+    """The tables and buckets that are left, each with the key at which its walk continues."""
+
+    _is_in_deleted: bool = attrs.field(default=True, init=False)
 
     _blocked: dict[RecordId, str] = attrs.field(factory=dict, init=False)
     """The records that could not be handed over, with the reason."""
@@ -53,14 +60,17 @@ class Drain:
     _retry_at: float = attrs.field(default=0.0, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._cursors = [(each, b"") for each in sorted(self.context.records.buckets.by_id)]
+        self._walk(self.context.records.buckets.gone)
+
+    def _walk(self, bucket_ids: Iterable[bytes]) -> None:
+        self._cursors = [(table, each, b"") for each in sorted(bucket_ids) for table in TABLES]
 
     def why_staying(self) -> str:
         """Return why this member cannot leave yet, or "" if every record is verified."""
         for record_id, why in self._blocked.items():
             name = describe_file(self.context, record_id)
             return f"The file {name} cannot be handed over: {why.rstrip('.')}. {BLOCKED_ADVICE}"
-        is_walking = self._cursors or self._queue
+        is_walking = self._is_in_deleted or self._cursors or self._queue
         return "The new owners are verifying their copies." if is_walking else ""
 
     async def step(self) -> bool:
@@ -70,6 +80,9 @@ class Drain:
                 await self._list_next()
             elif self._blocked and self.clock.seconds() >= self._retry_at:
                 self._queue.extend(self._blocked)
+            elif self._is_in_deleted and not self._blocked:
+                self._is_in_deleted = False
+                self._walk(self.context.records.buckets.by_id)
             else:
                 return False
         batch = list(islice(self._queue, KEYS_AT_ONCE))
@@ -81,18 +94,40 @@ class Drain:
         return True
 
     async def _list_next(self) -> None:
-        records, (bucket_id, start) = self.context.records, self._cursors[-1]
+        records, (table, bucket_id, start) = self.context.records, self._cursors[-1]
 
         def read() -> list[bytes]:
-            rows = row_keys.walk(records.engine.view(), RECORDS, bucket_id, start)
+            rows = row_keys.walk(records.engine.view(), table, bucket_id, start)
             return [key for key, _ in islice(rows, KEYS_AT_ONCE + 1)]
 
         found = [(bucket_id, key) for key in await records.preloader.call(read)]
         self._queue.extend(found[:KEYS_AT_ONCE])
-        self._cursors[-1:] = found[KEYS_AT_ONCE:]
+        self._cursors[-1:] = [(table, *each) for each in found[KEYS_AT_ONCE:]]
 
     async def _try(self, record_id: RecordId) -> None:
-        """Hand a record to the first future owner that takes it, or note why none does."""
+        is_deleted = record_id[0] in self.context.records.buckets.gone
+        try:
+            await (self._save_isolated if is_deleted else self._find_taker)(record_id)
+        except DynamoError as error:
+            self._blocked[record_id] = str(error)
+        else:
+            self._blocked.pop(record_id, None)
+
+    async def _save_isolated(self, record_id: RecordId) -> None:
+        records = self.context.records
+        await records.load([record_id])
+        with records.in_flight.work():
+            missed = bool(records.hints.targets_of(records.engine.view(), *record_id))
+            await self.isolated.save(*record_id, self._read(record_id), self.pace, missed=missed)
+
+    def _read(self, record_id: RecordId) -> Record:
+        try:
+            return self.context.records.read(*record_id)
+        except Corrupt:
+            return EMPTY  # This is not an intact copy. Its future owners wait for its repair.
+
+    async def _find_taker(self, record_id: RecordId) -> None:
+        """Hand a record to the first future owner that takes it, or raise why none does."""
         view, copies = self.context.view, self.context.records.merkle_index.copies_of(record_id[0])
         owners = self.coming.owners(self.coming.partition(*record_id), copies)
         why = f"{', '.join(hosts_of(owners))} must be up"
@@ -102,18 +137,14 @@ class Drain:
             except DynamoError as error:
                 why = str(error)
             else:
-                self._blocked.pop(record_id, None)
                 return
-        self._blocked[record_id] = why
+        raise NotReady(why)
 
     async def _hand_over(self, record_id: RecordId, owner: str) -> None:
         view, records = self.context.view, self.context.records
         await records.load([record_id])
         with records.in_flight.work():
-            try:
-                record = records.read_owned_and_held(*record_id)[0]
-            except Corrupt:
-                return  # This is not an intact copy. Its future owners wait for its repair.
+            record = self._read(record_id)
             bucket = records.buckets.by_id.get(record_id[0])
             if bucket is None or not record.has_history():
                 return

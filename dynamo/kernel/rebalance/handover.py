@@ -20,7 +20,8 @@ from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read, ReadRepl
 
 BLOCKED_ADVICE = (
     "Fix that, and the copying resumes by itself. If the file is beyond repair, restore it from a "
-    "backup, store it again or delete it."
+    "backup, store it again or delete it. To give up a whole disk or node, take it offline and "
+    "then remove it."
 )
 
 

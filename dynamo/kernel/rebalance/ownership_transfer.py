@@ -30,6 +30,7 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.rebalance.drain import Drain
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.layout.data_requirements import Moving, PullRequirements, pull_requirements
 from dynamo.kernel.ring.layout.layout import NONE, Layout
@@ -76,6 +77,7 @@ class OwnershipTransfer(Task):
     """Knows which layout each member uses, and tells them when this node is ready."""
 
     read_dependencies: ReadDependencies
+    isolated: IsolatedFiles
     kept_data: list[KeptData] = attrs.field(factory=list)
 
     _layout: Layout = NONE
@@ -238,7 +240,7 @@ class OwnershipTransfer(Task):
         if self._drain is None:
             if not self._is_leaving() or self._still_copying(coming):
                 return False
-            self._drain = Drain(self.puller.context, coming, self.puller.clock, self)
+            self._drain = Drain(self.puller.context, self.isolated, coming, self.puller.clock, self)
         has_more = await self._drain.step()
         if has_more and self._done != self._layout.version:
             self._note(self._drain.why_staying())

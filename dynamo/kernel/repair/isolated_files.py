@@ -12,7 +12,7 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.errors import Corrupt, MissingChunks, PeerRefused
+from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
@@ -77,7 +77,7 @@ class IsolatedFiles:
             source = self.fragments.source_of((bucket_id, key))
         try:
             await deliver_to_owners(self.view, copies, merge, pace, source)
-        except (MissingChunks, PeerRefused) as error:
+        except MissingChunks as error:
             if not all(self.view.is_healthy(member.name) for member in self.view.ring.members):
                 raise  # A node that is away may help later.
             log.error(

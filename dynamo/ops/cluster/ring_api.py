@@ -325,6 +325,7 @@ def change_json(
     before = layout.members if layout.stage == "coming" else layout.second_members
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
     waits, missing = changing.layouts.waits_for(), hosts_of(changing.layouts.missing_members())
+    is_any_down = not all(view.is_healthy(name) for name in changing.layouts.missing_members())
     with_disks = {host_of(member.name) for member in layout.next_members if member.size}
     return RingChangeJson(
         layout=layout.version,
@@ -334,7 +335,7 @@ def change_json(
         regrouping=[
             h for h, ns in coming.items() if going.get(h, ns) != ns and h not in with_disks
         ],
-        waits_for=waits if missing else [*waits, *underway.waits_for],
+        waits_for=waits if is_any_down else [*waits, *underway.waits_for],
         missing=missing,
         transfers=[
             msgspec.structs.replace(move, source=host_of(move.source), target=host_of(move.target))

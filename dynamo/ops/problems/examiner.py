@@ -265,8 +265,9 @@ class Examiner:
             return ()
         layouts = self._view.layouts
         is_blocked, whys = bool(layouts.missing_members()), layouts.waits_for()
+        is_down = not all(map(self._view.is_healthy, layouts.missing_members()))
         why = " ".join(
-            dict.fromkeys(whys if is_blocked else (*whys, *change_progress(self._kernel).waits_for))
+            dict.fromkeys(whys if is_down else (*whys, *change_progress(self._kernel).waits_for))
         )
         return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
 

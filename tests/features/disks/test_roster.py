@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
+import attrs
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -98,6 +99,20 @@ def test_a_disk_whose_process_stands_still_is_named(host: Host) -> None:
     host.still = ()
     host.run()
     assert host.faults() == {1: "", 2: ""}
+
+
+def test_a_read_only_disk_is_released_when_it_is_out_of_the_ring(host: Host, monkeypatch) -> None:
+    look = folders.look_at
+    monkeypatch.setattr(
+        folders, "look_at", lambda path: attrs.evolve(look(path), is_read_only=path == host.folder)
+    )
+    host.set_state("lost")
+    host.run()
+    assert host.roster.wanted() == {0, 1, 2}, "it serves its files until they are copied"
+    host.run(ring=(2,))
+    assert host.roster.wanted() == {0, 2}
+    host.run(ring=(2,), running=(2,))
+    assert host.faults() == {2: ""}
 
 
 def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> None:

@@ -12,6 +12,7 @@ from dynamo.kernel.rebalance.partition_pull import BLOCKED_RETRY_S
 from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_disk_recovery import refill, wiped
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer
+from tests.kernel.repair import test_isolated_files as isolated
 from tests.kernel.replica.test_verified_chunks import BODY, spoil, with_a_spare_copy
 from tests.support.cluster import TestCluster
 
@@ -80,6 +81,19 @@ def test_unreadable_chunks_block_a_change_until_its_advice_is_followed(
     assert len(cluster.nodes[new].chunks.stored) == (0 if remedy == "delete" else 2)
 
 
+def test_an_unreadable_member_can_be_taken_offline_and_removed(break_reads) -> None:
+    cluster = cluster_of(3, 3, n=1)
+    old, new, third = cluster.ranking("k")
+    cluster.put(old, "k", BODY)
+    cluster.change(new, third)
+    break_reads(cluster.nodes[old])
+    assert retry(cluster) == [third]
+    cluster.cut(old)
+    assert transfer(cluster, new) == []
+    cluster.change(new, third, removed=old)
+    assert transfer(cluster, new) == [new]
+
+
 def test_a_recovery_waits_for_unreadable_chunks_across_a_restart(break_reads, monkeypatch) -> None:
     cluster = TestCluster(2, n=2)
     cluster.put("n1", "k", BODY)
@@ -136,6 +150,19 @@ def test_a_leaving_member_hands_over_records_that_it_does_not_own() -> None:
     cluster.change(*(name for name in cluster.names if name != other))
     assert transfer(cluster) == cluster.names
     assert cluster.nodes[owner].chunks.stored == cluster.nodes[other].chunks.stored
+
+
+def test_a_leaving_member_hands_over_files_of_a_bucket_that_was_recreated_meanwhile() -> None:
+    cluster, keys = isolated.made_again(n=1), [f"k{i}" for i in range(12)]
+    for key in keys:
+        cluster.put("n1", key)
+    cluster.heal()
+    isolated.hear(cluster)
+    cluster.found(*cluster.names)
+    cluster.change(*isolated.OTHERS)
+    assert transfer(cluster) == cluster.names
+    for key in keys:
+        assert any(cluster.nodes[name].owned(key).siblings() for name in isolated.OTHERS)
 
 
 def test_the_cleanup_keeps_a_record_whose_owner_has_a_corrupt_one() -> None:

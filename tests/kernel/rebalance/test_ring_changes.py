@@ -312,7 +312,7 @@ def test_the_progress_is_the_sum_over_all_members() -> None:
         "n4/2": TransferReport((), None, "Another process of the host waits too."),
     }
     assert underway({"n1": mine, **others}) == RingChangeStatus(
-        waits_for=("n3 is not there.", "It counts its keys first."),
+        waits_for=("n3 is not there.", "Another process of the host waits too."),
         transfers=(moving("n2", "n1"), moving("n1", "n3")),
         partitions_left=18,
         bytes=1500,

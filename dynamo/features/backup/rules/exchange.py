@@ -113,6 +113,8 @@ class RecordsToRestore(OfBucket, frozen=True):
 
     records: Annotated[list[SavedRecord], msgspec.Meta(max_length=RECORDS_MAX)]
     overwrites: bool = False
+    repairs: dict[str, list[int]] = {}
+    """By the name of a record, the saved versions that the cluster lists but cannot read."""
 
 
 class RecordOutcome(msgspec.Struct, frozen=True, array_like=True):

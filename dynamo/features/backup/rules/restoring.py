@@ -42,6 +42,11 @@ def missing_versions(
     return None if missing and left else missing
 
 
+def is_same_version(saved: SavedVersion, held: SavedVersion) -> bool:
+    """Return True if a client cannot tell two versions apart, except by their time."""
+    return _as_seen(saved) == _as_seen(held)
+
+
 def _as_seen(version: SavedVersion) -> tuple[object, ...]:
     """Return what a client sees of a version, but its time. A restore may have to raise that."""
     meta = {name: text for name, text in version.meta.items() if name not in (PARTS_META, PLACE)}

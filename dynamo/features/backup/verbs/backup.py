@@ -175,8 +175,9 @@ def restore(
 ) -> None:
     """Fill a new cluster from a backup, or bring back one bucket.
 
-    This adds what the cluster lacks, and deletes nothing. A file that differs stays as it is,
-    unless you say --overwrite. It does no harm to run the command again. It needs the admin token.
+    This adds what the cluster lacks or cannot read, and deletes nothing. A file that differs stays
+    as it is, unless you say --overwrite. It does no harm to run the command again. It needs the
+    admin token.
     """
     bucket, prefix = ("", "") if only is None else read_path(only)
     options = RestoreOptions(bucket=bucket, prefix=prefix, **chosen)
@@ -192,7 +193,9 @@ def restore(
             else:
                 confirm(f"{text} Go on?", yes)
         if options.overwrites and not options.is_dry_run:
-            trial = attrs.evolve(run, options=attrs.evolve(options, is_dry_run=True))
+            trial = attrs.evolve(
+                run, options=attrs.evolve(options, is_dry_run=True, verifies=False)
+            )
             if differing := trial.run(replaced)["overwritten"]:
                 files = spoken_count(differing, "file")
                 confirm(f"This replaces {files} for good, also newer ones. Go on?", yes)

@@ -92,6 +92,19 @@ class ClusterLink:
             yield from listed.records
             start = listed.next
 
+    def is_readable(self, wanted: exchange.ContentWanted) -> bool:
+        """Return True if the cluster can read a range of a version."""
+        with self._client() as client:
+            answer = _post(client, "verify", wanted, read_all)
+            if answer.status == 200:
+                return msgspec.msgpack.decode(answer.body, type=bool)
+            if answer.status != 404:
+                raise client.failure(answer)
+        # Release 0.4 lacks that route, so the range is downloaded.
+        whole, arrived = StoredPiece(b"", wanted.stop - wanted.start), list[StoredPiece]()
+        self.read_content(wanted, [whole], lambda piece, _: arrived.append(piece))
+        return bool(arrived)
+
     def read_content(
         self,
         wanted: exchange.ContentWanted,

@@ -38,6 +38,8 @@ class RestoreOptions:
     overwrites: bool = False
     is_passive: bool = False
     is_dry_run: bool = False
+    verifies: bool = True
+    """False to trust that the cluster can read the files that it lists."""
 
 
 @attrs.define(eq=False)
@@ -123,7 +125,7 @@ class RestoreRun:
             self._restore_entries(wanted.entries, OfBucket(target.name, target.id))
             self._check_owner(wanted)
         before = counts.copy()
-        flags = options.prefix, options.overwrites, options.is_dry_run
+        flags = options.prefix, options.overwrites, options.is_dry_run, options.verifies
         BucketSender(self.link, self.folder, self.progress, saved, target, *flags).send()
         if target is None or options.is_dry_run:
             return

@@ -1,7 +1,8 @@
 """Brings the files of one bucket back, page by page.
 
 The range of each page is listed first, and only what the cluster lacks is sent. So a restore that
-was interrupted goes on where it was. The node decides again when it stores a file.
+was interrupted goes on where it was. The node decides again when it stores a file. Files that
+the cluster lists are verified, and those that it cannot read are sent too.
 """
 
 from __future__ import annotations
@@ -25,9 +26,11 @@ from dynamo.features.backup.verbs import check, pages
 from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
 from dynamo.features.backup.verbs.link import THREADS, TRIES, ClusterLink
 from dynamo.features.backup.verbs.progress import BackupProgress, name_record
+from dynamo.features.backup.verbs.verifying import find_unreadable
 from dynamo.kernel.model.formats.parts import PARTS_META
 
 _DIFFERS = "The cluster has another state of this file, which stays."
+_UNREADABLE = "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
 
 
 @attrs.define(eq=False)
@@ -48,6 +51,7 @@ class BucketSender:
     prefix: str
     overwrites: bool
     is_dry_run: bool
+    verifies: bool
 
     def send(self) -> None:
         """Send all that the cluster lacks. Raises `Failure` if it can take nothing any more."""
@@ -74,22 +78,36 @@ class BucketSender:
         wanted = {record.name: record for record in records if record.key.startswith(self.prefix)}
         listed = self.link.list_records(self.target, after, page.last) if self.target else ()
         held = {record.name: record.versions for record in listed if record.name in wanted}
+        present = [
+            record
+            for record in wanted.values()
+            if held.get(record.name)
+            and missing_versions(record.versions, held[record.name]) is not None
+        ]
+        unreadable = self._find_unreadable(present) if self.verifies else {}
         small, read_bundle = [], lru_cache(maxsize=4)(self.folder.get)
         for record in wanted.values():
-            if not self._is_to_send(record, held.get(record.name, ())):
+            if not self._is_to_send(record, held.get(record.name, ()), record.name in unreadable):
                 continue
             try:
                 record = _with_bodies(record, read_bundle)
-                if any(v.chunks or PARTS_META in v.meta for v in record.versions):
-                    self._store([record])
+                if record.name in unreadable:
+                    self._store([record], {record.name: unreadable[record.name]})
+                elif any(v.chunks or PARTS_META in v.meta for v in record.versions):
+                    self._store([record], {})
                 else:
                     small.append(record)
             except PieceDamaged:
                 self._count(record, "damaged", check.DAMAGED_CONTENT)
         for at in range(0, len(small), RECORDS_MAX):
-            self._store(small[at : at + RECORDS_MAX])
+            self._store(small[at : at + RECORDS_MAX], {})
 
-    def _is_to_send(self, record: SavedRecord, held: tuple[SavedVersion, ...]) -> bool:
+    def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
+        return find_unreadable(self.link, self.target, records) if self.target else {}
+
+    def _is_to_send(
+        self, record: SavedRecord, held: tuple[SavedVersion, ...], is_unreadable: bool
+    ) -> bool:
         """Return True if the cluster is to get a record. Count it if not."""
         if record.problem:
             name = name_record(self.saved.bucket.name, record)
@@ -97,7 +115,7 @@ class BucketSender:
         missing = missing_versions(record.versions, held)
         if missing is None and not self.overwrites:
             self._count(record, "differs", _DIFFERS)
-        elif missing == []:
+        elif missing == [] and not is_unreadable:
             self._count(record, "same")
         elif not self.is_dry_run:
             return True
@@ -113,11 +131,14 @@ class BucketSender:
         line = reason and f"{name_record(bucket.name, record)}: {reason}"
         self.progress.count(kind, len(record.versions), line)
 
-    def _store(self, records: list[SavedRecord]) -> None:
+    def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
         """Have the cluster store records, and try again those that fail. Raises `PieceDamaged`."""
         for tries in range(1, TRIES + 1):
             try:
-                outcomes = self._ask(records)
+                outcomes = self._ask(records, repairs)
+                is_stored = outcomes[0].outcome in ("restored", "same")
+                if repairs and is_stored and self._find_unreadable(records):
+                    outcomes = [RecordOutcome("failed", _UNREADABLE)]
             except Failure as failure:
                 if failure.ends_all or failure.exit_code == NOT_ALLOWED:
                     raise
@@ -134,7 +155,9 @@ class BucketSender:
                 return
             self.link.pause(tries)
 
-    def _ask(self, records: list[SavedRecord]) -> list[RecordOutcome]:
+    def _ask(
+        self, records: list[SavedRecord], repairs: dict[str, list[int]]
+    ) -> list[RecordOutcome]:
         assert self.target is not None
         sent, spans = [], list[tuple[SavedVersion, int]]()
         for record in records:
@@ -150,7 +173,9 @@ class BucketSender:
             for version, start in spans:
                 yield from self._read(version.chunks, start, version.size)
 
-        request = exchange.RecordsToRestore(self.target.name, self.target.id, sent, self.overwrites)
+        request = exchange.RecordsToRestore(
+            self.target.name, self.target.id, sent, self.overwrites, repairs
+        )
         size = sum(version.size - start for version, start in spans)
         return list(self.link.ask("files", request, list[RecordOutcome], contents, size))
 

@@ -47,8 +47,8 @@ def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
     elif seen.label is not None and not seen.is_empty:
         why = (
             f"has a disk that {node} does not list, perhaps one that was removed. It may hold "
-            "files that were deleted since. Keep it until you know that the cluster lacks no "
-            "file, and name a new folder"
+            "files that were deleted since, so name a new folder. To repair damaged files from "
+            f"it, run `dynamo disk salvage {node} {folder}`"
         )
     elif not seen.is_empty:
         why = "is not empty. Make an empty folder in it, and name that"

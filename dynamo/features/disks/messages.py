@@ -1,0 +1,33 @@
+"""The requests of a node that salvages a disk."""
+
+from __future__ import annotations
+
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.peer_messages import CHUNK_LISTS
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+
+
+class ChunksUnused(PeerRequest, frozen=True, tag=151):
+    """Ask which of these chunks no record or fragment of the peer refers to."""
+
+    lane = CHUNK_LISTS
+    since = REDUNDANCY_REPORTS
+
+    digests: tuple[bytes, ...]
+
+
+class AdoptFragment(PeerRequest, frozen=True, tag=152):
+    """Store a fragment whose surviving chunks were sent before. The reply has the missing ones."""
+
+    lane = CHUNK_LISTS
+    since = REDUNDANCY_REPORTS
+
+    bucket_id: bytes
+    fragment: Fragment
+
+    def payload_bytes(self) -> int:
+        return 40 * (len(self.fragment.chunks) + len(self.fragment.parity))
+
+
+MESSAGES = (ChunksUnused, AdoptFragment)

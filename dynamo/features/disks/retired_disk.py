@@ -1,0 +1,117 @@
+"""Reads a disk or data directory that is no longer in the ring. All of this may block.
+
+Nothing is written, and nothing is trusted: chunks are verified by their names, and rows by their
+checksums. The store is read without LMDB, so a damaged one cannot crash the node.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Generator, Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+
+import attrs
+
+from dynamo.config.member_settings import member_directory
+from dynamo.errors import Corrupt, MissingChunks, StorageFault
+from dynamo.features.multicore.directories import KEPT
+from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.storage.disk.chunk_files import content_of
+from dynamo.kernel.storage.disk.chunks import verify
+from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
+from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
+from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
+from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES, Ranges
+from dynamo.kernel.storage.row_codec import FRAGMENT
+from dynamo.kernel.storage.salvage.inspection import read_catalog
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
+
+CHUNK_FOLDERS = (*(f"{number:02x}" for number in range(256)), UNCLAIMED)
+
+_CHUNK_NAME = re.compile("[0-9a-f]{64}")
+
+
+@attrs.frozen
+class StoredFile:
+    """The part of a file that one row of the old store describes."""
+
+    bucket_id: bytes
+    key: bytes
+    fragments: list[Fragment]
+    """A full copy counts as a fragment with k = 1."""
+
+
+@attrs.frozen
+class RetiredDisk:
+    """The directory of one former member."""
+
+    folder: Path
+
+    def list_chunks(self, name: str) -> Generator[bytes, None, None]:
+        """Yield the digests in one of the `CHUNK_FOLDERS`. Raises `OSError`."""
+        with suppress(FileNotFoundError), os.scandir(self.folder / "chunks" / name) as entries:
+            yield from (bytes.fromhex(e.name) for e in entries if _CHUNK_NAME.fullmatch(e.name))
+
+    def read_chunk(self, digest: bytes) -> bytes:
+        """Return a verified chunk. Raises `MissingChunks`, `Corrupt` and `OSError`."""
+        for name in (digest.hex()[:2], UNCLAIMED):
+            path = self.folder / "chunks" / name / digest.hex()
+            with suppress(FileNotFoundError), open(path, "rb") as file:
+                return verify(digest, content_of(digest, file.read(CHUNK_BYTES_MAX)))
+        raise MissingChunks((digest,))
+
+    def list_files(self) -> Generator[StoredFile | None, None, None]:
+        """Yield the file of each row, or None if it has none, so that each step is short.
+
+        Raises `OSError`, and at the end `StorageFault` if a part of the store was unreadable.
+        """
+        path, gaps = self.folder / "store" / DATA_FILE, list[Gap]()
+        with closing(LmdbFile(str(path))) as file:
+            trees = next(filter(None, (read_catalog(file, head, gaps) for head in file.heads)), {})
+            if FRAGMENTS in trees:
+                yield from (_fragment_in(*row) for row in file.rows(trees[FRAGMENTS], gaps))
+            for table in filter(trees.__contains__, record_rows.TABLES):
+                yield from _list_records(path, table, trees[table], gaps)
+            if gaps or not trees:
+                yield from (_fragment_in(*row) for row in file.stray_rows())
+                raise StorageFault(f"{path} is damaged, so some fragments may have been missed.")
+
+
+def find_retired(folder: Path) -> list[RetiredDisk]:
+    """Return the directories of members in a folder, also those set aside. Raises `OSError`."""
+    os.listdir(folder)  # Tells why a folder cannot be read.
+    members = [folder, *(member_directory(folder, index) for index in range(1, PROCESSES_MAX))]
+    found = [each for member in members for each in (member, *sorted(member.glob(f"{KEPT}-*")))]
+    return [RetiredDisk(each) for each in found if (each / "chunks").is_dir()]
+
+
+def _fragment_in(row: bytes, data: bytes) -> StoredFile | None:
+    try:
+        fragment = FRAGMENT.decode(row, data)
+    except Corrupt:
+        return None
+    return StoredFile(row[:BASE_BYTES], fragment.key, [fragment])
+
+
+def _list_records(
+    path: Path, table: str, tree: bytes, gaps: list[Gap]
+) -> Iterator[StoredFile | None]:
+    """Read a table twice, because the beginnings of long keys are in rows of their own."""
+    ranges = Ranges()
+    with closing(LmdbFile(str(path))) as file:
+        for row, data in file.rows(tree, gaps):
+            if not data:
+                ranges.add(row)
+            yield None
+    with closing(LmdbFile(str(path))) as file:
+        for row, data in file.rows(tree, gaps):
+            record = record_rows.decode(table, row, data).record
+            bucket_id, head = ranges.origin(row[:BASE_BYTES])
+            key = head + row[BASE_BYTES:]
+            copies = [Fragment(key, chunks, 1, 0) for chunks in record.chunk_lists()]
+            yield StoredFile(bucket_id, key, copies) if record.siblings() else None

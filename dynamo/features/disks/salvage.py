@@ -1,0 +1,324 @@
+"""Repairs damaged files from a disk that was given up.
+
+1. Each chunk on the disk goes to the members that refer to it and have no intact copy.
+2. Each fragment goes to a holder that lacks its own, if the cluster's current record of the file
+   has that content. The usual rebuild does the rest.
+
+No record is taken from the disk, so no deleted or replaced file can come back.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, TypeVar
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import LoopingCall
+
+from dynamo.errors import (
+    BadRequest,
+    Corrupt,
+    DynamoError,
+    MissingChunks,
+    NotReady,
+    PeerBroke,
+    Refused,
+)
+from dynamo.features.codes.messages import FragmentsLost, FragmentsReply, ListFragments
+from dynamo.features.codes.moving import FragmentMoving
+from dynamo.features.disks.messages import AdoptFragment, ChunksUnused
+from dynamo.features.disks.retired_disk import CHUNK_FOLDERS, RetiredDisk, StoredFile, find_retired
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.replica.chunk_verification import find_unverified
+from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.replica.transfer import other_members
+from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.runtime.byte_source import LARGE_READ
+from dynamo.runtime.outcomes import all_results, results_in_batches
+from dynamo.text.phrases import spoken_names
+
+BATCH = 64
+FILES_AT_ONCE = 8
+REPORT_S = 1.0
+READ_S = 60.0
+"""Seconds after which a disk that does not answer ends the salvage."""
+
+NAMED_MAX = 20
+
+T = TypeVar("T")
+
+
+class SalvageRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """A folder to salvage."""
+
+    node: str
+    """The node, which must be the one that gets the request."""
+
+    folder: str
+    """The absolute path of a former disk or data directory of any node of this cluster."""
+
+
+class SalvageProgress(msgspec.Struct):
+    """The results of a salvage so far."""
+
+    examined: int = 0
+    """Chunks that were found in the folder."""
+
+    chunks: int = 0
+    """Missing or corrupt copies of chunks that were repaired."""
+
+    fragments: int = 0
+    """Fragments that were taken over."""
+
+    unlisted: int = 0
+    """Records and fragments that were left alone, because the cluster lists no such file."""
+
+    errors: list[str] = []
+    """The first reasons why something could not be salvaged."""
+
+    is_done: bool = False
+
+
+@attrs.define(eq=False)
+class DiskSalvage:
+    """Salvages folders on this node, and answers other nodes that do."""
+
+    kernel: Kernel
+    moving: FragmentMoving
+    _is_running: bool = False
+
+    def handlers(self) -> dict[type[PeerRequest], Handler]:
+        """Return the handler of each request, for `LocalReplica.handlers`."""
+        return {
+            ChunksUnused: lambda op: Deferred.fromCoroutine(self._find_unused(op)),
+            AdoptFragment: lambda op: Deferred.fromCoroutine(self._adopt(op)),
+        }
+
+    async def _find_unused(self, op: ChunksUnused) -> ChunksReply:
+        return ChunksReply(tuple(await self.kernel.storage.records.unreferenced(op.digests)))
+
+    async def _adopt(self, op: AdoptFragment) -> ChunksReply:
+        records, new = self.kernel.storage.records, op.fragment
+        if self.moving.plans.of(op.bucket_id) is None:
+            raise NotReady("This node does not know the erasure code of the bucket yet.")
+        row = fragment_rows.row_of(op.bucket_id, new.key, content_id(new.chunks), new.k, new.index)
+        missing = await records.preloader.call(partial(records.missing_chunks, new.own_chunks))
+        job = partial(fragment_rows.put_fragment, row=row, new=new)
+        complete = () if missing else new.as_record().versions
+        await records.submit_versions((op.bucket_id, new.key), complete, [], job)
+        self.moving.look_at(op.bucket_id, row)  # Frees it if the file was deleted meanwhile.
+        return ChunksReply(missing)
+
+    async def run(
+        self, asked: SalvageRequest, report: Callable[[SalvageProgress], Awaitable[None]]
+    ) -> None:
+        """Salvage a folder, and `report` each second. An error of `report` ends the work.
+
+        Raises `Refused` and `BadRequest` before the first report.
+        """
+        self._check(asked)
+        run = _Run(self.kernel, self.moving)
+
+        def stop(_: object) -> None:
+            run.is_stopped = True
+
+        async def tick() -> None:
+            await report(run.progress)
+
+        ticks = LoopingCall(lambda: Deferred.fromCoroutine(tick()))
+        ticks.clock, self._is_running = self.kernel.env.reactor, True
+        try:
+            disks = await run.find_disks(asked.folder)
+            ticking = ticks.start(REPORT_S).addErrback(stop)
+            await run.salvage(disks)
+        finally:
+            self._is_running = False
+            if ticks.running:
+                ticks.stop()
+        await ticking
+        run.progress.is_done = True
+        await tick()
+
+    def _check(self, asked: SalvageRequest) -> None:
+        view = self.kernel.cluster.view
+        if not (os.path.isabs(asked.folder) and asked.folder.isprintable()):
+            raise BadRequest("bad_body", "Name the folder by its absolute path on the node.")
+        if asked.node != (me := host_of(view.name)):
+            raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
+        if not view.joined:
+            raise NotReady(view.why_not_joined())
+        if not view.protocol.all_speak(REDUNDANCY_REPORTS):
+            older = spoken_names(view.protocol.members_before(REDUNDANCY_REPORTS))
+            raise Refused("older_members", f"A salvage needs this release on {older} too.")
+        if self._is_running:
+            raise Refused("salvage_running", f"{me} is salvaging a folder. Wait until that ends.")
+
+
+@attrs.define(eq=False)
+class _Run:
+    """One salvage. An error is noted, and the work goes on with the next chunk or file."""
+
+    kernel: Kernel
+    moving: FragmentMoving
+    progress: SalvageProgress = attrs.field(factory=SalvageProgress)
+    is_stopped: bool = False
+    _reading: DeferredLock = attrs.field(factory=DeferredLock)
+    """With this, a disk that hangs blocks only one thread."""
+
+    async def find_disks(self, folder: str) -> list[RetiredDisk]:
+        try:
+            disks = await self._read(partial(find_retired, Path(folder)))
+        except OSError as error:
+            why = f"cannot be read ({error.strerror}). Mount it, and let the node's user read it"
+            raise Refused("bad_folder", f"{folder} {why}.") from None
+        if not disks:
+            why = "is not a disk or data directory. Name the folder that contains `chunks`"
+            raise Refused("bad_folder", f"{folder} {why}.")
+        return disks
+
+    async def salvage(self, disks: list[RetiredDisk]) -> None:
+        for disk in disks:
+            for name in CHUNK_FOLDERS:
+                await self._in_batches(disk.list_chunks(name), partial(self._offer_chunks, disk))
+            await self._in_batches(disk.list_files(), partial(self._offer_files, disk))
+        for bucket_id in sorted(self.moving.plans.watched):
+            with suppress(DynamoError):  # This only hurries the rebuild.
+                await all_results(each.call(FragmentsLost(bucket_id)) for each in self._members())
+
+    async def _in_batches(
+        self, items: Iterator[T], work: Callable[[list[T]], Awaitable[None]]
+    ) -> None:
+        while not self.is_stopped:
+            batch: list[T] = []
+            with self._noting_errors():  # The batch keeps what was read before an error.
+                await self._read(partial(batch.extend, islice(items, BATCH)))
+            if not batch:
+                return
+            await work(batch)
+
+    async def _offer_chunks(self, disk: RetiredDisk, digests: list[bytes]) -> None:
+        async def offer(member: Replica) -> None:
+            with self._noting_errors():
+                unused = await self._ask(member, ChunksUnused(tuple(digests)), ChunksReply)
+                used = [digest for digest in digests if digest not in unused.digests]
+                for digest in await find_unverified(member, used):
+                    with self._noting_errors():
+                        await self._send(disk, digest, member)
+                        self.progress.chunks += 1
+
+        await results_in_batches(map(offer, self._members()))
+        self.progress.examined += len(digests)
+
+    async def _offer_files(self, disk: RetiredDisk, files: list[StoredFile | None]) -> None:
+        async def offer(file: StoredFile) -> None:
+            with self._noting_errors():
+                for fragment in await self._find_current(file):
+                    if holder := await self._choose_holder(file.bucket_id, fragment):
+                        await self._send_fragment(disk, file.bucket_id, fragment, holder)
+
+        await results_in_batches(map(offer, filter(None, files)), FILES_AT_ONCE)
+
+    async def _find_current(self, file: StoredFile) -> list[Fragment]:
+        """Return the fragments that belong to an erasure-coded version which the cluster lists."""
+        bucket = self.kernel.storage.buckets.by_id.get(file.bucket_id)
+        read, key = self.kernel.coordinator.replicas.read, file.key.decode(errors="replace")
+        live = (await read(bucket, key, RequestOptions())).record.siblings() if bucket else ()
+        self.progress.unlisted += not live
+        contents = [version.chunks for version in live if version.coded]
+        return [fragment for fragment in file.fragments if fragment.chunks in contents]
+
+    async def _choose_holder(self, bucket_id: bytes, fragment: Fragment) -> Replica | None:
+        """Return the member that should get a fragment, or None if the file does not need it."""
+        view, plan = self.kernel.cluster.view, self.moving.plans.of(bucket_id)
+        if plan is None:
+            raise NotReady("This node does not know the erasure code of a bucket yet.")
+        holders, content = plan.holders(fragment.key), content_id(fragment.chunks)
+        op, lacking = ListFragments(bucket_id, fragment.key), []
+        for name, index in holders.items():
+            with self._noting_errors():
+                held = (await self._ask(view.replica(name), op, FragmentsReply)).fragments
+                if (content, fragment.k, fragment.index) in held:
+                    return None
+                if (content, plan.k, index) not in held:
+                    lacking.append(name)
+        lacking.sort(key=lambda name: holders[name] != fragment.index)
+        return view.replica(lacking[0]) if lacking else None
+
+    async def _send_fragment(
+        self, disk: RetiredDisk, bucket_id: bytes, fragment: Fragment, holder: Replica
+    ) -> None:
+        """Send a fragment even if some chunks are lost. Each stripe is rebuilt on its own."""
+        upload, sent = self.kernel.coordinator.replicas.write_id(None), []
+        try:
+            for digest in fragment.own_chunks:
+                with self._noting_errors((MissingChunks, Corrupt, OSError)):
+                    await self._send(disk, digest, holder, upload)
+                    sent.append(digest)
+            if sent or not fragment.own_chunks:
+                reply = await self._ask(holder, AdoptFragment(bucket_id, fragment), ChunksReply)
+                if not set(sent).isdisjoint(reply.digests):
+                    raise NotReady(f"{holder.name} has not kept all chunks that it was sent.")
+                self.progress.fragments += 1
+        finally:
+            with suppress(DynamoError):  # An upload also ends by itself.
+                await holder.call(ChunksDiscard(tuple(sent), upload))
+
+    async def _send(
+        self, disk: RetiredDisk, digest: bytes, member: Replica, upload: bytes = b""
+    ) -> None:
+        with await self.kernel.cluster.view.transfers.take(LARGE_READ):
+            data = await self._read(partial(disk.read_chunk, digest))
+            await member.write_chunk(digest, data, upload)
+
+    async def _read(self, call: Callable[[], T]) -> T:
+        def give_up(*_: object) -> Any:
+            self.is_stopped = True
+            raise NotReady("The disk does not answer.")
+
+        env = self.kernel.env
+        async with self._reading:
+            if self.is_stopped:
+                raise NotReady("The salvage was stopped.")
+            result: T = await env.in_thread(call).addTimeout(READ_S, env.reactor, give_up)
+            return result
+
+    async def _ask(self, member: Replica, op: PeerRequest, kind: type[T]) -> T:
+        if not self.kernel.cluster.view.is_healthy(member.name):
+            raise NotReady(f"{member.name} is down. Start it, or remove it if it is gone for good.")
+        reply = await member.call(op)
+        if not isinstance(reply, kind):
+            raise PeerBroke(member.name, "sent an unexpected reply")
+        return reply
+
+    def _members(self) -> list[Replica]:
+        view = self.kernel.cluster.view
+        return [view.replica(view.name), *other_members(view, view.name)]
+
+    @contextmanager
+    def _noting_errors(
+        self, kinds: tuple[type[Exception], ...] = (DynamoError, OSError)
+    ) -> Iterator[None]:
+        try:
+            yield
+        except kinds as error:
+            why = str(error)
+            if isinstance(error, OSError):
+                why = f"{error.filename or 'The disk'} cannot be read: {error.strerror}."
+            elif isinstance(error, MissingChunks):
+                why = "The folder lacks chunks of a fragment."
+            if len(self.progress.errors) < NAMED_MAX and why not in self.progress.errors:
+                self.progress.errors.append(why)

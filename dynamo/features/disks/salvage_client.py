@@ -1,0 +1,60 @@
+"""Runs `dynamo disk salvage`: shows the node's progress, and reports the result."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from http.client import HTTPException, HTTPResponse
+from typing import Any
+
+import click
+
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.client.session import Session
+from dynamo.client.terminal import Bar
+from dynamo.text.phrases import printable, spoken_count
+
+
+def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
+    """Have a node salvage a folder. Raises `Failure` unless all that was needed could be taken."""
+    progress: dict[str, Any] = {}
+
+    def read(response: HTTPResponse) -> NodeAnswer | None:
+        if response.status != 200:
+            return read_all(response)
+        with Bar(session.timing) as bar, suppress(OSError, HTTPException, ValueError):
+            for line in response:
+                progress.update(json.loads(line))
+                bar.show(_describe(progress))
+        return None
+
+    body = json.dumps({"node": node, "folder": folder}).encode()
+    headers = {"Content-Type": "application/json", "Content-Length": str(len(body))}
+    refusal = client.exchange(
+        "POST", "/v1/disks/salvage", headers, read, lambda: [body], repeat=False
+    )
+    if refusal is not None:
+        if refusal.status == 404:
+            raise Failure(f"{printable(node)} runs a release that cannot salvage. Upgrade it.")
+        raise client.failure(refusal)
+    if not progress.get("is_done"):
+        raise Failure("The salvage was interrupted. Run the command again to finish it.")
+    click.echo(json.dumps(progress) if session.as_json else _describe(progress))
+    if progress["unlisted"]:
+        click.echo(
+            "The folder also has files that the cluster does not list. They were left alone, "
+            "because they may have been deleted.",
+            err=True,
+        )
+    for why in progress["errors"]:
+        click.echo(printable(why), err=True)
+    if progress["errors"]:
+        raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
+    click.echo("Keep the disk until a scrub finds no damaged file.", err=True)
+
+
+def _describe(progress: dict[str, Any]) -> str:
+    examined, chunks = (spoken_count(progress[name], "chunk") for name in ("examined", "chunks"))
+    fragments = spoken_count(progress["fragments"], "fragment")
+    return f"Examined {examined}. Salvaged {chunks} and {fragments}."

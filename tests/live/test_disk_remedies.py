@@ -1,0 +1,64 @@
+"""A real node whose disk cannot be read, and an operator who follows the advice."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+from tests.live.test_disks import disk, has_disks
+from tests.live.test_hosts import running
+from tests.support.cluster import body_of
+from tests.support.processes import TWISTD, Cluster, until
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+BODY, FILE = body_of(200_000), "/v1/buckets/big/objects/film"
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_removal_waits_for_an_unreadable_file_and_a_salvage_repairs_it(tmp_path: Path):
+    cluster, (a, b, copy) = Cluster(tmp_path, ["n1"]), (tmp_path / n for n in ("a", "b", "copy"))
+    node = cluster["n1"]
+    node.command = TWISTD
+    a.mkdir(), b.mkdir()
+
+    async def read_status() -> dict:
+        return (await cluster.ask("n1", "GET", "/v1/cluster")).json()
+
+    async def replace(old: Path, new: Path) -> None:
+        status, said = await disk(cluster, "replace", "n1", old, new, "--force", "--yes")
+        assert status == 0, said
+        (member,) = (await read_status())["members"]
+        staying = [each["folder"] for each in member["disks"] if each["state"] != "leaving"]
+        assert staying == [str(new)], "the change is visible as soon as the command ends"
+
+    async def is_named() -> bool:
+        return "'big/film' cannot be copied" in json.dumps((await read_status())["change"])
+
+    async with running(cluster):
+        await cluster.ask("n1", "PUT", "/v1/buckets/big")
+        await cluster.ask("n1", "PUT", FILE, BODY)
+        await replace(node.data_dir, a)
+        await has_disks(cluster, "well")
+        shutil.copytree(a, copy, ignore=shutil.ignore_patterns("tmp", "label", "*.new"))
+
+        (chunk,) = a.glob("chunks/??/*")
+        chunk.unlink()
+        chunk.symlink_to(chunk)  # Not even root can read this.
+        await replace(a, b)
+        await until(is_named, "the change names the file", 60)
+
+        chunk.unlink()
+        await has_disks(cluster, "well")
+        assert os.listdir(a) == []
+        assert (await cluster.ask("n1", "GET", FILE)).status >= 500, "listed, but unreadable"
+
+        assert f"dynamo disk salvage n1 {copy}" in (await disk(cluster, "add", "n1", copy))[1]
+        status, said = await disk(cluster, "salvage", "n1", copy)
+        assert (status, "Salvaged 1 chunk" in said) == (0, True), said
+        assert (await cluster.ask("n1", "GET", FILE)).body == BODY
