@@ -35,6 +35,10 @@ DISK_STATES = {"disk_hangs": "disk hangs", "disk_fails": "disk fails"}
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
 """The state of a node that has a problem with this code."""
 
+REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
+_SURVEYED = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", "partitions_unreadable")
+"""Problems that the first node has just established for the whole cluster."""
+
 _CAUSES = {"node_away": 0, "disk_away": 0, **dict.fromkeys(SLOW_STATES, 1)}
 """Problems that cause most others, in the order in which they are told."""
 
@@ -58,13 +62,15 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
         if member["liveness"] == "alive" and member["name"] != cluster["node"]
     ]
     own: dict[str, list[Json]] = {}
+    has_survey = answer.status == 200 and "unknown" in answer.json().get("partitions", ())
 
     def ask(member: Json) -> None:
         try:
             pinned = session.client_of(member["api"], MEMBER_ANSWER_S)
-            problems = pinned.ask("GET", "/v1/problems").json()["problems"]
+            problems = pinned.ask("GET", "/v1/problems", {"scope": "node"}).json()["problems"]
         except Failure:
             return  # Its address may be out of reach from here.
+        problems = [p for p in problems if not (has_survey and p["code"] in _SURVEYED)]
         own[member["name"]] = [p for p in problems if p["about"] not in members - {member["name"]}]
 
     work_on(others[:ASKED_MAX], lambda: ask, min(len(others), ASKED_AT_ONCE))
@@ -166,7 +172,7 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
 
     `delivered` has the processes that have had no hints since all members were there. In a busy
     cluster there are always some new hints, because an answer was late. Nobody needs to wait for
-    them.
+    them. Raise `Failure` if all work is done and files are lost.
     """
     try:
         # A new client does not insist if no node answers.
@@ -190,9 +196,22 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
             if why:
                 return answer, printable(f"{member['name']} is not ready. {why}")
     try:
-        return answer, unfinished_fragments(ask_codes(session.client()))
+        redundancy = ask_redundancy(session.client())
+        moving = unfinished_fragments(ask_codes(session.client()))
     except Failure as failure:
         return answer, failure.message
+    if redundancy is None or redundancy["settled"]:
+        return answer, moving
+    reasons = printable(" ".join(redundancy["reasons"]))
+    if redundancy["files_lost"] and not moving:
+        raise Failure(f"{reasons} Waiting repairs no lost file. See `dynamo doctor`.", BAD)
+    return answer, f"{reasons} {moving}".strip()
+
+
+def ask_redundancy(client: NodeClient) -> Json | None:
+    """Return `/v1/redundancy`, or None if the node runs a release without it."""
+    answer = client.ask("GET", "/v1/redundancy", accept=(404,))
+    return answer.json() if answer.status == 200 else None
 
 
 def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:

@@ -17,7 +17,7 @@ SECTIONS = {
     "Copies elsewhere": ("backup", "mirror", "remote"),
     "Events": ("webhook",),
     "Access": ("login", "key", "token", "secret"),
-    "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "wait", "unit", "demo"),
+    "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "scrub", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
@@ -34,6 +34,7 @@ MODULES = {
     "mirror": "dynamo.features.mirrors.verbs.mirror",
     "remote": "dynamo.features.mirrors.verbs.remote",
     "restore": "dynamo.features.restore.verb",
+    "scrub": "dynamo.features.scrub.verb",
     "secret": "dynamo.features.secret_change.verb",
     "token": "dynamo.features.access.verbs.token",
     "trace": "dynamo.features.trace.verb",

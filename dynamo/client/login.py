@@ -31,6 +31,8 @@ REPLACED = ".replaced"
 _FOR_ADMIN = (
     "cluster",
     "problems",
+    "redundancy",
+    "scrub",
     "deliveries",
     "audit",
     "trace",

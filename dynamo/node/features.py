@@ -54,6 +54,9 @@ from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
 from dynamo.features.quotas.service import BucketFull, Quotas
 from dynamo.features.restore.api import RestoreApi
+from dynamo.features.scrub.api import ScrubApi
+from dynamo.features.scrub.messages import ScrubSlice
+from dynamo.features.scrub.service import answer_slice
 from dynamo.features.secret_change.api import SecretApi
 from dynamo.features.secret_change.member import OwnSecrets
 from dynamo.features.secret_change.service import SecretChanges
@@ -133,6 +136,7 @@ class Features:
             kernel, config, self.changes, self.encryption, self.webhooks
         )
         self.codes = Codes(kernel)
+        kernel.replica.local.handlers[ScrubSlice] = partial(answer_slice, kernel, self.codes)
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
@@ -195,6 +199,7 @@ class Features:
         yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app
+        yield ScrubApi(self._kernel).app
         yield DisksApi(self.disks, self.salvage).app
         yield from self.access.routes()
         yield SecretApi(self.secret, config.cluster.name).app

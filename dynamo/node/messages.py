@@ -11,6 +11,7 @@ from dynamo.features.feed import messages as feed
 from dynamo.features.first_release import messages as first_release
 from dynamo.features.first_release.substitutes import SUBSTITUTES
 from dynamo.features.multicore import messages as multicore
+from dynamo.features.scrub import messages as scrub
 from dynamo.features.secret_change import messages as secret_change
 from dynamo.features.trace import messages as trace
 from dynamo.kernel.peers.message_table import MessageTable
@@ -24,6 +25,7 @@ PEER_MESSAGES = MessageTable(
     feed.MESSAGES,
     first_release.MESSAGES,
     multicore.MESSAGES,
+    scrub.MESSAGES,
     secret_change.MESSAGES,
     trace.MESSAGES,
     substitutes=SUBSTITUTES,

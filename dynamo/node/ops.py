@@ -26,6 +26,8 @@ from dynamo.ops.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import Examiner
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.redundancy.api import RedundancyApi
+from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
 
@@ -52,8 +54,9 @@ class Ops:
         totals = kernel.coordinator.totals
         room = RoomWatch(store, totals, storage.buckets, storage.node_state, codes)
         examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
+        redundancy = RedundancyWatch(kernel.redundancy, env.reactor)
         self.self_check = SelfCheck(
-            kernel, examiner, room, features.processes, features.problem_sources
+            kernel, examiner, room, redundancy, features.processes, features.problem_sources
         )
         self._problems = HostProblems(features.processes, self.self_check)
         view, name = cluster.view, config.cluster.name
@@ -72,7 +75,17 @@ class Ops:
         notices, underway = self._notices, partial(change_progress, kernel)
         yield OperatorApi(kernel, config, check, asks_for_keys=self._asks_for_keys).app
         n = config.replication.n
-        yield RingApi(view, changes, underway, env.in_thread, n, view.copy_counts, self._codes).app
+        yield RingApi(
+            view,
+            changes,
+            kernel.redundancy,
+            underway,
+            env.in_thread,
+            n,
+            view.copy_counts,
+            self._codes,
+        ).app
+        yield RedundancyApi(check.redundancy).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
         yield EventsApi(notices.events, self.streams, notices.hear_all, check.processes).app

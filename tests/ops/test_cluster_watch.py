@@ -48,7 +48,10 @@ def test_a_client_hears_once_of_each_change() -> None:
     first = client.look() or []
     assert [kind for kind, _ in first] == ["ring", *["members"] * 3, "traffic", "problems"]
     assert first[0][1] == {"version": n1.view.ring.version, "stage": "steady"}
-    assert first[-1][1] == {"problems": [], "partitions": {"whole": 8, "short": 0, "unreadable": 0}}
+    assert first[-1][1] == {
+        "problems": [],
+        "partitions": {"whole": 8, "short": 0, "unreadable": 0, "unknown": 0},
+    }
     cluster.pass_time(30)
     assert client.look() == []
     n3.kill()

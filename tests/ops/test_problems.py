@@ -50,7 +50,6 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (on_disk(full=True), "disk_full", "bad", True, "The disk of n1 is full."),
     (on_disk(full_in_s=7200.0), "disk_fills", "warn", False, "full in 2 hours"),
     (on_disk(restored=1), "folders_missing", "note", False, "Folders disappeared from /data"),
-    (on_disk(lost=2), "files_lost", "bad", False, "2 files on n1 are damaged"),
     (on_disk(damaged=3), "copies_damaged", "warn", False, "3 copies on the disk of n1"),
     (found(joined=False, why_not_joined="So."), "not_joined", "warn", True, "So."),
     (
@@ -207,10 +206,12 @@ def test_the_clock_that_differs_from_all_others_is_the_wrong_one() -> None:
 
 
 def test_the_worst_problem_comes_first() -> None:
-    problems = found(paused=("scrub",), open_at="x:1", disk=DiskState(full=True, lost=1))
+    problems = found(
+        paused=("scrub",), open_at="x:1", disk=DiskState(full=True, damaged=1), neighbours=()
+    )
     assert [p.code for p in problems] == [
         "disk_full",
-        "files_lost",
+        "copies_damaged",
         "open_to_strangers",
         "task_paused",
     ]

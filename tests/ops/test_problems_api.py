@@ -20,7 +20,9 @@ AWAY = Problem(
 def client(*problems: Problem) -> Client:
     told = [(problem, 1.5) for problem in problems]
     known = SimpleNamespace(
-        refresh=lambda: succeed(None), latest=lambda: told, partitions=lambda: Partitions(60, 4)
+        refresh=lambda is_local: succeed(None),
+        latest=lambda: told,
+        partitions=lambda: Partitions(60, 4),
     )
     face = ProblemsApi(known)
     return Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
@@ -39,5 +41,5 @@ def test_problems_are_listed_as_json() -> None:
                 "do": [{"text": "Start it.", "command": "start '<n3>'"}],
             }
         ],
-        "partitions": {"whole": 60, "short": 4, "unreadable": 0},
+        "partitions": {"whole": 60, "short": 4, "unreadable": 0, "unknown": 0},
     }

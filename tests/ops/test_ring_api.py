@@ -24,6 +24,7 @@ from tests.support.cluster import API_PORT
 from tests.support.cluster_node import ScriptedVersions
 from tests.support.http import Client, Response, logged_errors  # noqa: F401
 from tests.support.s3 import S3Cluster
+from tests.support.surveys import survey_of
 
 PARTITIONS = 64
 NAMES = "abcd"
@@ -45,6 +46,9 @@ class View:
         self.refilled: tuple[str, ...] = ()
         self.says = dict.fromkeys(NAMES, (OBJECTS, BYTES))
         self.refreshed = 0
+
+    def is_healthy(self, name: str) -> bool:
+        return self.words.get(name) == "alive"
 
     async def refresh(self) -> None:
         self.refreshed += 1
@@ -118,9 +122,13 @@ class Desk:
         self.underway = RingChangeStatus()
         self.asked: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         view: Any = self.view
-        face = RingApi(view, self.changer, lambda: self.underway, self._in_thread, 3)
+        face = RingApi(view, self.changer, self, lambda: self.underway, self._in_thread, 3)
         self.site = site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100_000)
         self.client = Client(self.site)
+
+    async def survey(self):
+        down = [name for name in NAMES if not self.view.is_healthy(name)]
+        return survey_of(self.view.ring, down)
 
     def _in_thread(self, call: Callable[[], Any]) -> Deferred[Any]:
         self.asked.append((call, Deferred()))
@@ -189,6 +197,7 @@ def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember 
         "fragments_fit": True,
         "notes": [],
         "warnings": [],
+        "loss": None,
     }
     assert made.moves
     assert made.bytes > 0
@@ -513,3 +522,12 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
     assert told is not None
     assert (told.stage, told.joining, told.leaving) == ("going", ["e", "f"], ["a"])
     assert told.waits_for == []
+
+
+def test_the_removal_of_a_last_copy_needs_accept_loss() -> None:
+    desk = Desk()
+    desk.view.words.update(b="dead", c="dead", d="dead")
+    assert "last copy" in desk.plan("remove=b").json()["loss"]
+    refused = desk.post("remove", b'{"name": "b", "force": true}')
+    assert (refused.status, refused.json()["code"], desk.changer.calls) == (409, "last_copies", [])
+    assert desk.post("remove", b'{"name": "b", "accept_loss": true}').status == 202

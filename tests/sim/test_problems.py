@@ -19,7 +19,7 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.world import World
 from tests.support.logs import hearing
-from tests.support.simulated import start_world
+from tests.support.simulated import finish, start_world
 
 
 def world_of(size: int = 3) -> World:
@@ -37,13 +37,15 @@ def test_a_dead_node_is_reported_until_it_is_back() -> None:
     """The missing copies are reported, too, and the time since when."""
     world = world_of(4)
     assert told(world, "n1") == {}
-    assert world.node("n1").self_check.partitions().whole == 32
+    watch = world.node("n1").self_check.redundancy
+    finish(world, watch.refresh())
+    assert watch.partitions().whole == 32
     world.kill("n3")
     world.run_for(10)
     problems = told(world, "n1")
     assert set(problems) == {"node_away", "copies_missing"}
     assert problems["node_away"].about == "n3"
-    assert 0 < world.node("n1").self_check.partitions().short < 32
+    assert 0 < watch.partitions().short < 32
     since = [since for _, since in world.node("n1").self_check.problems()]
     world.run_for(60)
     assert [since for _, since in world.node("n1").self_check.problems()] == since

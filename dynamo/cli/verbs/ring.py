@@ -99,14 +99,17 @@ def leave(session: Session, name: str, force: bool, yes: bool) -> None:
 @command.command("remove")
 @_member
 @_force
+@click.option("--accept-loss", is_flag=True, help="Also if it may have the last copy of files.")
 @with_yes
 @with_cluster
-def remove(session: Session, name: str, force: bool, yes: bool) -> None:
+def remove(session: Session, name: str, force: bool, accept_loss: bool, yes: bool) -> None:
     """Take a node out that is gone for good. Its copies are made anew on other nodes."""
     client = session.client()
     _find(client, name)
-    _confirm_plan(client, "remove", name, force, yes)
+    made = _confirm_plan(client, "remove", name, force, yes, accept_loss=accept_loss)
     body = {"name": name, "force": force}
+    if accept_loss and "loss" in made:  # Earlier releases refuse the field.
+        body["accept_loss"] = True
     answer = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
     if session.as_json:
         session.print_answer(answer)
@@ -141,7 +144,7 @@ def replace(session: Session, name: str) -> None:
             f"{printable(name)} is up. Stop it first if another machine should take its place."
         )
     made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
-    for warning in made.json().get("warnings", ()) if made.status == 200 else ():
+    for warning in _warnings(made.json()) if made.status == 200 else ():
         click.echo(f"{printable(warning)}\n")
     _print_replacement(name, member, cluster)
 
@@ -205,21 +208,34 @@ def _find(client: NodeClient, name: str) -> Json:
     raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
 
 
-def _confirm_plan(client: NodeClient, kind: str, name: str, force: bool, yes: bool) -> None:
-    """Print the plan of a change, and ask if it is wanted."""
-    made = client.ask("GET", "/v1/ring/plan", {kind: name}).json()
+def _confirm_plan(
+    client: NodeClient, kind: str, name: str, force: bool, yes: bool, *, accept_loss: bool = False
+) -> Json:
+    """Print the plan of a change, ask if it is wanted, and return it."""
+    made: Json = client.ask("GET", "/v1/ring/plan", {kind: name}).json()
     if made["why_not"] and not force:
         raise Failure(_in_words_of_command(made["why_not"]))
     click.echo(_plan_text(kind, name, made), err=True)
     if kind == "leave" and not (force or made.get("fragments_fit", True)):
         raise Failure("The coded files would not fit. Add a node or a disk first, or use --force.")
+    if made.get("loss") and not accept_loss:
+        raise Failure(
+            f"{printable(name)} was not removed. Try to start it again first. Only if its disks "
+            "are lost for good, use --accept-loss."
+        )
     confirm(f"{kind.capitalize()} {printable(name)}?", yes)
+    return made
 
 
 def _plan_text(kind: str, name: str, made: Json) -> str:
     """Return what a plan says, for people."""
-    coded = map(printable, [*made.get("notes", ()), *made.get("warnings", ())])
+    coded = map(printable, [*made.get("notes", ()), *_warnings(made)])
     return "\n".join([f"{_moves_text(kind, name, made)} {_copies_text(kind, name, made)}", *coded])
+
+
+def _warnings(made: Json) -> list[str]:
+    loss = [f"The node cannot hand over its data. {made['loss']}"] if made.get("loss") else []
+    return [*made.get("warnings", ()), *loss]
 
 
 def _moves_text(kind: str, name: str, made: Json) -> str:

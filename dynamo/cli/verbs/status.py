@@ -10,6 +10,7 @@ import click
 
 from dynamo.cli.health import (
     DISK_STATES,
+    REDUNDANCY_CODES,
     SLOW_STATES,
     away_since,
     belongs,
@@ -59,7 +60,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     members = [member for member in cluster["members"] if belongs(member)]
     serious = [problem for problem in problems if problem["severity"] in STYLES]
     worst = serious[0] if serious else None
-    news = "All is well."
+    caveats = (printable(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
+    news = next(caveats, "All is well.")
     if worst is not None:
         news = click.style(printable(worst["says"]), fg=STYLES[worst["severity"]])
     click.echo(f"{printable(cluster['cluster'])}: {news}")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.health import look_at_cluster
+from dynamo.cli.health import ask_redundancy, look_at_cluster
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
-from dynamo.text.phrases import span
+from dynamo.text.phrases import printable, span
 
 POLL_S = 0.5
 NEWS_S = 10.0
@@ -30,8 +30,8 @@ def command(session: Session, timeout: float) -> None:
     """Wait until all nodes are well.
 
     All members are then up, no node keeps writes for another one, the ring does not change, and
-    coded files have their fragments. Use it after each node when you restart or replace one after
-    the other, as for an upgrade.
+    every partition has all its replicas and fragments. Use it after each node when you restart or
+    replace one after the other, as for an upgrade.
     """
     timing, session.nodes.is_quiet = session.timing, True
     began = timing.now()
@@ -51,5 +51,7 @@ def command(session: Session, timeout: float) -> None:
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:
         session.print_answer(answer)
+    elif (found := ask_redundancy(session.client())) and found["state"] != "healthy":
+        click.echo(printable(" ".join(["All nodes are up.", *found["reasons"]])), err=True)
     else:
         click.echo("All nodes are well.", err=True)

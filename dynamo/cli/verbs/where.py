@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, TRY_LATER, Failure
+from dynamo.client.failure import BAD, NOT_THERE, TRY_LATER, Failure
 from dynamo.client.node_client import quoted
 from dynamo.client.places import STORED_PATH, read_file_path
 from dynamo.client.session import Session, with_cluster
@@ -39,14 +39,25 @@ def command(session: Session, file: str) -> None:
                 TRY_LATER,
             )
         raise Failure(f"{place} was deleted." if deleted else f"There is no {place}.", NOT_THERE)
-    if session.as_json:
-        return
-    path = f"/v1/buckets/{quoted(place.bucket)}/fragments/{quoted(place.key)}"
+    if not session.as_json:
+        _print_placement(session, place.bucket, place.key, found)
+    if found.get("state") == "lost":
+        raise Failure(
+            f"{place} is lost: too few intact replicas or fragments are left. "
+            "`dynamo doctor` has the remedies.",
+            BAD,
+        )
+
+
+def _print_placement(session: Session, bucket: str, key: str, found: Json) -> None:
+    path = f"/v1/buckets/{quoted(bucket)}/fragments/{quoted(key)}"
     # Earlier releases do not know the route, and without an owner nobody knows the fragments.
-    coded = client.ask("GET", path, accept=(404, 503))
+    coded = session.client().ask("GET", path, accept=(404, 503))
     large = coded.json()["versions"] if coded.status == 200 else []
     _print_copies(found, large, session.timing.wall())
     print_fragments(large)
+    if found.get("state") in ("degraded", "unavailable"):
+        click.echo(f"The file is {found['state']}.")
 
 
 def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
@@ -62,6 +73,8 @@ def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
         state, about = _describe(replica, newest, now)
         if state == "has it" and is_coded and name not in with_copy:
             state = "has its record"
+        elif name in found.get("damaged", ()):
+            state = "damaged"
         kept = [other["name"] for other in replicas if name in other["hint_for"]]
         if kept:
             about = f"{names(kept)} {'keeps' if len(kept) == 1 else 'keep'} its copy meanwhile"

@@ -29,7 +29,7 @@ from dynamo.features.codes.rules.words import (
     describe_file,
     describe_risk,
 )
-from dynamo.features.codes.status import CodedTotal, CodeStatus
+from dynamo.features.codes.status import PATIENCE_S, CodedTotal, CodeStatus
 from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -40,7 +40,9 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import is_id, record_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.kernel.redundancy.rules.shards import Location
 from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
@@ -146,7 +148,7 @@ class _Fragment(msgspec.Struct):
     index: int
     """Fragments below `k` are data, and the others parity. With k = 1, each is a full copy."""
 
-    state: Literal["there", "missing", "away", "moving"]
+    state: Literal["there", "missing", "damaged", "away", "moving"]
     """`away` if the member did not answer. `moving` if it is freed when the holders have theirs."""
 
 
@@ -258,7 +260,12 @@ class CodesApi:
         replies = await self.status.find_fragments(plan, stored.encode())
         if not replies.keys() & self.plans.owners(plan, stored.encode()):
             raise NotReady("No owner of the file has answered.")
-        versions = _versions_json(plan, stored.encode(), replies)
+        contents = sorted({each[1] for reply in replies.values() for each in reply.versions})
+        files = [FileRef(plan.bucket_id, stored.encode(), content) for content in contents]
+        located = await self.forecasts.redundancy.locator.locate(files, PATIENCE_S)
+        versions = _versions_json(
+            plan, stored.encode(), replies, dict(zip(contents, located, strict=True))
+        )
         return json_answer(_Fragments(plan.in_use, versions))
 
     def _try(self, bucket: Bucket, setting: Setting) -> CodePlan:
@@ -316,7 +323,7 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
 
 
 def _versions_json(
-    plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply]
+    plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply], located: dict[bytes, Location]
 ) -> list[_CodedVersion]:
     versions: dict[tuple[str, bytes], _CodedVersion] = {}
     for name, reply in sorted(replies.items()):
@@ -329,11 +336,16 @@ def _versions_json(
     for (_, content), shown in versions.items():
         held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
         shown.spare = count_spare([(k, index) for _, k, index in held], len(shown.copies))
+        location = located[content]
+        if replies.keys() <= location.holdings.keys():  # Release 0.4.0 tells only of its rows.
+            shown.spare = location.spare
         shown.says = describe_file(plan, shown.spare, [k for _, k, _ in held], is_coded=shown.coded)
         for name, index in plan.holders(key).items() if held or shown.coded else ():
             there = _Fragment(host_of(name), name, plan.k, index, "there")
             if (name, plan.k, index) not in held:
                 there.state = "missing" if name in replies else "away"
+            elif name in location.damaged_members:
+                there.state = "damaged"
             held.discard((name, plan.k, index))
             shown.fragments.append(there)
         shown.fragments += [_Fragment(host_of(n), n, k, i, "moving") for n, k, i in sorted(held)]

@@ -31,8 +31,6 @@ class Verdict(NamedTuple):
 
     why: str = ""
     awaited: Sequence[str] = ()
-    key: bytes = b""
-    """The key of a fragment that cannot be mended."""
 
 
 def wait_for(names: Sequence[str]) -> Verdict:

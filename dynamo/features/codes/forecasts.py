@@ -10,6 +10,7 @@ import attrs
 from dynamo.features.codes.rules.forecast import CodedFilesForecast, Free, shares_of
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.status import CodeStatus
+from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.ops.code_forecasts import CodeForecasts
 from dynamo.ops.room.store import usable_bytes
 from dynamo.runtime.worker_threads import Run
@@ -21,24 +22,29 @@ class Forecasts(CodeForecasts):
 
     status: CodeStatus
     in_thread: Run
+    redundancy: Redundancy
 
     async def forecast(self) -> CodedFilesForecast | None:
         if not (plans := self._plans()):
             return None
         totals = await self.status.totals(plans)
-        sizes, owned, lacking = {}, Counter[str](), set[str]()
+        grades = (await self.redundancy.survey()).coded_buckets
+        # A bucket that is only unverified may be readable, so it counts as having nothing to spare.
+        verified = {
+            i: g.spare if g.state == "unavailable" else max(g.spare, 0) for i, g in grades.items()
+        }
+        sizes, owned = {}, Counter[str]()
         for plan in plans:
             total = totals[plan.bucket_id]
             if total.coded or not total.is_exact:  # A silent member may know of coded files.
                 sizes[plan] = total.coded
             owned.update(total.owned)
-            lacking.update(total.lacking)
         free = {
             member.name: Free(member.disk.id or member.name, usable_bytes(member.disk))
             for member in self.status.plans.view.members()
             if member.disk is not None
         }
-        return CodedFilesForecast(sizes, owned, lacking, free)
+        return CodedFilesForecast(sizes, owned, verified, free)
 
     async def shares(self) -> Mapping[str, Mapping[str, float]]:
         by_code = {plan.in_use: plan for plan in self._plans() if plan.k > 1}

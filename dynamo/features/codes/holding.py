@@ -19,7 +19,6 @@ from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.reading import FileLost, FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.features.codes.rules.setting import M_MAX
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.quorum.poll import Poll
@@ -28,10 +27,6 @@ from dynamo.runtime.outcomes import all_results
 
 SLICE_S = 1.0
 """Seconds for which one request makes a holder work."""
-
-SHORT_S = 15.0
-"""Seconds for which it counts as a problem that a file was found with too few fragments."""
-
 
 FRESH_S, FRESH_MAX = 3600.0, 10_000
 """Seconds after which a fragment is read again before anything is freed for it, and the number of
@@ -65,20 +60,11 @@ class Holder:
     builder: Builder
     moving: FragmentMoving
     admission: AdmissionControl
-    _short: dict[int, float] = attrs.field(factory=dict)
-    """For each number of spare fragments, when a file with so few was last rebuilt."""
-
     _fresh: dict[bytes, tuple[float, float]] = attrs.field(factory=dict)
     """For rows, how many of their chunks were written or read lately, and when."""
 
     def __attrs_post_init__(self) -> None:
         self.builder.watchers.append(lambda build: self._note_fresh(build.row, inf))
-
-    def fewest_spare(self) -> int | None:
-        """Return the lowest number of spare fragments of the files that this member is rebuilding,
-        or None if it rebuilds none."""
-        oldest = self.builder.readers.clock.seconds() - SHORT_S
-        return min((spare for spare, at in self._short.items() if at > oldest), default=None)
 
     async def keep(self, op: KeepFragments) -> KeepReply:
         """Work on the fragments that are missing for a moment, and say which ones are there."""
@@ -166,12 +152,10 @@ class Holder:
         for each in questions:
             if each.build is None:
                 continue
-            error, spare = each.build.error, each.build.reader.spare
+            error = each.build.error
             if error is not None:
                 each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
             each.is_stored = each.build.is_stored
-            if not op.frees and spare is not None and 0 <= spare < min(plan.spare, M_MAX):
-                self._short[spare] = clock.seconds()
 
     def _find_build(self, plan: CodePlan, question: _Question) -> Build | None:
         """Return the build of a missing fragment. If there can be none, note the answer."""

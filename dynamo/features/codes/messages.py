@@ -245,7 +245,7 @@ class CodingReply(PeerReply, frozen=True, tag=106):
 
     buckets: tuple[BucketCoding, ...]
     lacks_fragments: bool
-    """True while the member rebuilds fragments that were lost."""
+    """True while the member builds fragments. Only release 0.4.0 reads this."""
 
 
 class FragmentsReply(PeerReply, frozen=True, tag=107):

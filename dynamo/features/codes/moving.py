@@ -78,14 +78,6 @@ class FragmentMoving(Walker):
             for bucket_id in self.walks:  # No index leads from a chunk to its fragment.
                 self.walk_again(bucket_id)
 
-    def broken(self, bucket_id: bytes) -> set[bytes]:
-        """Return the keys whose fragment here lacks a chunk that nobody can make up for.
-
-        The first tries do not count: the file may have been deleted, and its purge be under way.
-        """
-        lasting = (v for item, (n, v) in self.troubles.items() if item[0] == bucket_id and n > 3)
-        return {verdict.key for verdict in lasting if verdict.key}
-
     def why_staying(self) -> str:
         for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
             plan = self.plans.of(bucket_id)
@@ -217,7 +209,7 @@ class FragmentMoving(Walker):
                 records.free([own[number]])  # It goes only if the fragment was purged meanwhile.
         if mended == MENDED_AT_ONCE:
             return Verdict("later")
-        return Verdict("lost", TOO_FEW, key=fragment.key) if lost else Verdict("kept")
+        return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
 
     async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
         """Tell the first owners of these fragments. Return a verdict where that has failed."""

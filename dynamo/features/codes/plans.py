@@ -11,6 +11,8 @@ from dynamo.features.codes.rules.setting import CODE
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.redundancy.locator import CodedBuckets
+from dynamo.kernel.redundancy.rules.shards import Scheme
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -19,7 +21,7 @@ NEAR_HOSTS = 2
 
 
 @attrs.define(eq=False)
-class Plans:
+class Plans(CodedBuckets):
     """The plans of one node."""
 
     view: ClusterView
@@ -66,6 +68,10 @@ class Plans:
         if made is None or made[0] != known or made[1].bucket is not bucket:
             made = self._made[bucket_id] = known, self.make(bucket)
         return made[1]
+
+    def schemes(self) -> dict[bytes, Scheme]:
+        plans = filter(None, map(self.of, self.watched))
+        return {p.bucket_id: Scheme(p.ring, p.k, p.terms.holders, p.copies) for p in plans}
 
     def make(self, bucket: Bucket) -> CodePlan:
         """Return the plan that a bucket in this state would have."""

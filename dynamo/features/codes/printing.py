@@ -20,7 +20,13 @@ Json = Mapping[str, Any]
 ROWS_MAX = 10
 """Buckets that are listed unless all are wanted."""
 
-_STATES = {"there": "has it", "missing": "lacks it", "away": "is away", "moving": "hands it over"}
+_STATES = {
+    "there": "has it",
+    "damaged": "damaged",
+    "missing": "lacks it",
+    "away": "is away",
+    "moving": "hands it over",
+}
 
 
 def _read_code(text: str) -> str:

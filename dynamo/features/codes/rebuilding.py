@@ -9,7 +9,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.codes.asking import Verdict
-from dynamo.features.codes.messages import CodedFile, FragmentsLost, YesReply
+from dynamo.features.codes.messages import CodedFile
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.walking import Walk, Walker, read_page, read_versions, worst
 from dynamo.kernel.model.formats.fragments import content_id
@@ -34,11 +34,6 @@ class Rebuilding(Walker):
         """Return the keys of which too few fragments are left on all members together."""
         lost = (item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost")
         return {key for bucket, key in lost if bucket == bucket_id}
-
-    def take_report(self, op: FragmentsLost) -> YesReply:
-        """Ask about all coded versions of a bucket again, because a holder has lost some."""
-        self.walk_again(op.bucket_id)
-        return YesReply()
 
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True unless the holders that are up have all fragments that can be had."""

@@ -59,12 +59,14 @@ class Codes:
         self.status = CodeStatus(
             plans, self.coding, self.rebuilding, self.moving, self.freeing, self.holder
         )
-        self.forecasts = Forecasts(self.status, kernel.env.in_thread)
+        self.forecasts = Forecasts(self.status, kernel.env.in_thread, kernel.redundancy)
+        self._inventory = background.inventory
 
         replica.local.handlers.update(self._handlers(Finder(plans.view, records, self.moving)))
         records.hooks.append(self)
         downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.moving.is_through
+        kernel.redundancy.locator.coded = plans
         background.add(*self.tasks)
         background.corruption_repair.rebuilders.append(self.moving)
         background.bucket_cleanup.isolated.fragments = readers
@@ -76,7 +78,7 @@ class Codes:
         return {
             messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
-            messages.FragmentsLost: self.rebuilding.take_report,
+            messages.FragmentsLost: self._fragments_lost,
             messages.FindChunks: lambda op: Deferred.fromCoroutine(finder.find(op)),
             messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
             messages.FragmentCheck: self.freeing.check,
@@ -85,6 +87,12 @@ class Codes:
             messages.ReadCoding: self.status.describe_own,
             messages.ListFragments: finder.describe,
         }
+
+    def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
+        """Ask about all coded versions of a bucket again, because a holder has lost some."""
+        self._inventory.invalidate()
+        self.rebuilding.walk_again(op.bucket_id)
+        return messages.YesReply()
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         """Store nothing. Walks find again whatever a restart has made the tasks forget."""

@@ -22,9 +22,8 @@ from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.rebuilding import Rebuilding
 from dynamo.features.codes.rules import problems
-from dynamo.features.codes.rules.forecast import fewest_spare
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.kernel.hosts import host_of, spoken_member
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.cluster.survey import ask_members
@@ -52,9 +51,6 @@ class CodedTotal:
     owned: Mapping[str, int]
     """The size of the coded files whose records each member owns."""
 
-    lacking: frozenset[str]
-    """The members that rebuild lost fragments, of any bucket."""
-
 
 @attrs.define(eq=False)
 class CodeStatus:
@@ -66,13 +62,11 @@ class CodeStatus:
     moving: FragmentMoving
     freeing: Freeing
     holder: Holder
-    _spare: dict[object, int] = attrs.field(factory=dict)
-    """Results of `fewest_spare`, which looks at all partitions."""
 
     def describe_own(self, op: ReadCoding) -> CodingReply:
         """Answer how far this member is."""
         plans = filter(None, map(self.plans.of, self.plans.watched))
-        lacks = self.holder.fewest_spare() is not None
+        lacks = bool(self.holder.builder.builds)
         return CodingReply(tuple(map(self._describe, plans)), lacks)
 
     def _describe(self, plan: CodePlan) -> BucketCoding:
@@ -98,7 +92,6 @@ class CodeStatus:
         for name, reply in replies.items():
             for part in reply.buckets:
                 parts.setdefault(part.bucket_id, {})[name] = part
-        lacking = frozenset(name for name, reply in replies.items() if reply.lacks_fragments)
         totals = {}
         for plan in plans:
             by_member = parts.get(plan.bucket_id, {})
@@ -111,9 +104,8 @@ class CodeStatus:
                 is_exact=sum(part.is_counted for part in found) == len(owned),
                 is_busy=any(part.is_busy for part in found),
                 why=next((part.why for part in found if part.why), ""),
-                is_checking=bool(lacking) or any(part.is_checking for part in found),
+                is_checking=any(part.is_checking for part in found),
                 owned={name: part.coded for name, part in by_member.items()},
-                lacking=lacking,
             )
         return totals
 
@@ -130,30 +122,12 @@ class CodeStatus:
     def problems(self) -> Iterator[Problem]:
         """Yield the problems that this member knows of."""
         view = self.plans.view
-        if (spare := self.holder.fewest_spare()) is not None:
-            yield problems.rebuilding(spoken_member(view.name), spare)
         if self.freeing.doubted and (why := self.freeing.why_waiting()):
             yield problems.freeing_waits(host_of(view.name), why)
         for plan in filter(None, map(self.plans.of, self.coding.totals)):
             name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
-            if keys := self.rebuilding.lost(plan.bucket_id) | self.moving.broken(plan.bucket_id):
-                files = {key.partition(b"\0")[0].decode(errors="replace") for key in keys}
-                yield problems.files_lost(name, list(files))
-            if total["coded"] > 0 and plan.k > 1:
-                yield from self._find_away(plan)
             if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
                 yield problems.coding_waits(name, total["waiting"], why)
-
-    def _find_away(self, plan: CodePlan) -> Iterator[Problem]:
-        view = self.plans.view
-        away = self.plans.away(member.name for member in plan.ring.members)
-        if away := [name for name in away if not view.is_doubtful(name)]:
-            case = (plan.ring.version, plan.k, plan.spare, *away)
-            if case not in self._spare:
-                self._spare = {} if len(self._spare) > 100 else self._spare
-                self._spare[case] = fewest_spare(plan, away)
-            if self._spare[case] < plan.spare:
-                yield problems.holders_away(plan.bucket.name, away, self._spare[case])
 
     def readings(self) -> Iterator[Gauge]:
         """Yield the metrics of this member, if a bucket has a code."""

@@ -170,6 +170,10 @@ class Walker(Task):
             walk.due = 0.0
             self.wake()
 
+    def hurry(self) -> None:
+        for walk in self.walks.values():
+            walk.due = 0.0
+
     def members_changed(self, walk: Walk) -> None:
         """Have a bucket walked again, because a member may have come back or lost its disk."""
         walk.due = 0.0

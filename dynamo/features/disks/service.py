@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -44,6 +44,7 @@ from dynamo.features.disks.start import ANSWER_S, list_processes, new_id
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import MemberStatus
+from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.ring.layout.change_plan import HERE
 from dynamo.kernel.ring.layout.host_disks import members_with_disks
 from dynamo.kernel.ring.layout.layout import on_host, with_member
@@ -153,7 +154,8 @@ class DiskService:
             if asked.add is not None:
                 await self._refuse_twin(asked.add, seen[asked.add], stored or DiskList())
             draft = _Draft(self.kernel, self.data_dir, asked, stored, seen, coded, load)
-            made = await in_thread(draft.make_plan)
+            loss = draft.check_loss(await self.kernel.redundancy.survey()) if draft.gives_up else ""
+            made = await in_thread(partial(draft.make_plan, loss))
             if not asked.dry_run:
                 await in_thread(draft.store)
         except OSError as error:
@@ -231,7 +233,6 @@ class _Draft:
         view = kernel.cluster.view
         self._data_dir, self._asked, self._stored, self._seen = data_dir, asked, stored, seen
         self._node, self._layout, self._ring = asked.node, view.layout, view.ring
-        self._copy_counts = view.copy_counts()
         self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
         self._up = {m.name: m for m in view.members() if m.liveness in HERE}
         self._coded, self._load = coded, load
@@ -335,7 +336,7 @@ class _Draft:
             )
         return new_disk(listed, folder, new_id(), self._in_ring, place)
 
-    def make_plan(self) -> DiskPlan:
+    def make_plan(self, loss: str) -> DiskPlan:
         """Return what the change does. Raise `Refused` if that needs a word of the operator."""
         ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
         if not (own := on_host(members, self._node)):
@@ -353,8 +354,6 @@ class _Draft:
             plan.find_room(each, self._uses, plan.find_shares(each, plain, coded))
             for each in (before, after)
         )
-        is_lost = old is not None and old.state == "lost"
-        loss = self._check_loss(self._name(old), whole) if old and is_lost else ""
         shrinks = room is not None and (room_before is None or room.size < room_before.size)
         if room is not None and shrinks and room.size < used and not self._asked.force:
             raise Refused(
@@ -372,15 +371,20 @@ class _Draft:
             limited_by=None if room is None else room.limited_by,
             moved=plan.count_moves(before, after) * plain // ring.partitions
             + coded.plan_change(before, after, whole).bytes,
-            is_lost=is_lost,
+            is_lost=self.gives_up,
             loss=loss or None,
             restarts=self._stored is None,
         )
 
-    def _check_loss(self, dead: str, whole: Collection[str]) -> str:
-        """Return what may be lost with a dead disk. Raise `Refused` unless that is accepted."""
-        copies = plan.describe_loss(self._ring, dead, whole, self._copy_counts)
-        loss = f"{copies} {self._coded.describe_loss(self._ring, dead, whole)}".strip()
+    @property
+    def gives_up(self) -> bool:
+        """True if the change removes a disk that cannot hand over its data."""
+        return self._old is not None and self._old.state == "lost"
+
+    def check_loss(self, survey: Survey) -> str:
+        """Return what may be lost with the dead disk. Raise `Refused` unless that is accepted."""
+        assert self._old is not None
+        loss = survey.describe_loss([self._name(self._old)], is_strict=True)
         if loss and not self._asked.accept_loss:
             raise Refused(
                 "last_copies",

@@ -15,12 +15,12 @@ from dynamo.log import make_logger
 from dynamo.ops.problems.rules.cluster_rules import urgency
 from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.runtime.outcomes import all_results
 
 OF_ONE_PROCESS = frozenset(
     (
         "disk_fails",
         "folders_missing",
-        "files_lost",
         "copies_damaged",
         "store_rebuilt",
         "chunks_unclaimed",
@@ -42,7 +42,6 @@ OF_ANY_PROCESS = frozenset(
         "hints_stay",
         "many_versions",
         "tombstones_wait",
-        "fragments_missing",
         "coding_waits",
         "freeing_waits",
         "processes_unused",
@@ -73,8 +72,12 @@ class HostProblems:
     def __attrs_post_init__(self) -> None:
         self.processes.topics["problems"] = self._tell
 
-    async def refresh(self) -> None:
-        """Ask the other processes for their problems."""
+    async def refresh(self, *, is_local: bool = False) -> None:
+        """Ask the other processes for their problems and, unless `is_local`, make a survey."""
+        surveying = [] if is_local else [self.check.redundancy.refresh()]
+        await all_results([self._ask_processes(), *surveying])
+
+    async def _ask_processes(self) -> None:
         self._asked_at = self.processes.clock.seconds()
         answers = await self.processes.ask_others("problems")
         self._heard = {n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()}
@@ -85,7 +88,8 @@ class HostProblems:
         if age >= STALE_S:
             self._heard = {}
         if age >= ASK_S:
-            Deferred.fromCoroutine(self.refresh()).addErrback(
+            self.check.redundancy.refresh_soon()
+            Deferred.fromCoroutine(self._ask_processes()).addErrback(
                 lambda failure: log.failure("The problems of a process were not read", failure)
             )
         if not self._heard:
@@ -96,7 +100,7 @@ class HostProblems:
 
     def partitions(self) -> Partitions:
         """Return how many partitions have all copies within reach, fewer, or too few."""
-        return self.check.partitions()
+        return self.check.redundancy.partitions()
 
     async def _tell(self, _: str) -> bytes:
         own = [each for each in self.check.problems() if is_unknown_to_others(each[0])]

@@ -23,8 +23,8 @@ from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.processes import HostProcesses
 
-OF_CLUSTER = b"dynamo_bucket_"
-"""The beginning of the metrics that count the whole cluster. One process tells them."""
+OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
+"""The beginnings of the metrics that count the whole cluster. One process tells them."""
 
 PATIENCE_S = 1.5
 """Seconds for which a process waits for the others of its host."""

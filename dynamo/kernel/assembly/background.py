@@ -19,6 +19,8 @@ from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
+from dynamo.kernel.redundancy.inventory import Inventory
+from dynamo.kernel.redundancy.locator import Locator
 from dynamo.kernel.repair.anti_entropy import AntiEntropy
 from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
@@ -84,6 +86,8 @@ class BackgroundTasks:
         )
         self.cleanup = Cleanup(context, node_state, clock)
         self._build_disk_repair(settings, env, bucket_changes.defaults)
+        locator = Locator(view, self.corruption_repair, cluster.identity.boot)
+        self.inventory = Inventory(locator, node_state)
 
     def add(
         self,
@@ -113,6 +117,7 @@ class BackgroundTasks:
             *self._of_features,
             self.corruption_repair,
             self.scrub,
+            self.inventory,
         ):
             self.runner.add(task)
         self._cluster.view.watch_members(self.runner.member_changed)

@@ -18,6 +18,7 @@ from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.settings import Settings
 
 GOODBYE_S = 5.0
@@ -48,6 +49,10 @@ class Kernel:
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets
         )
+        self.redundancy = Redundancy(
+            cluster.view, self.background.inventory, replica.read_dependencies, storage.disk.health
+        )
+        replica.local.handlers.update(self.redundancy.handlers())
 
     def start(self) -> None:
         """Take part in the cluster. Raise `CannotListenError` if the port for peers is in use."""

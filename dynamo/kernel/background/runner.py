@@ -262,6 +262,7 @@ class Runner:
         run = self._runs[name]
         self.resume(name)
         run.hurried, run.not_before = True, 0.0
+        run.task.hurry()
         if run.running is None and not self._stopping:
             self._later(run, 0.0)
 

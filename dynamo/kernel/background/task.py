@@ -71,6 +71,9 @@ class Task(ABC):
     def member_appeared(self, name: str) -> None:  # noqa: B027
         """Note that a member has come up."""
 
+    def hurry(self) -> None:  # noqa: B027
+        """Begin periodic work now, because an operator has asked for it."""
+
     def wake(self) -> None:
         """Have the next step begin soon, because there is something to do."""
         if self.runner is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Inspect, InspectReply
 
@@ -13,16 +14,15 @@ PATIENCE_S = 2.0
 
 async def inspect_key(
     coordinator: Coordinator, bucket: str, key: str
-) -> tuple[int, PreferenceList, dict[str, InspectReply | Exception]]:
+) -> tuple[RecordId, PreferenceList, dict[str, InspectReply | Exception]]:
     """Ask each replica of a key what it holds right now, for `GET /v1/ring`.
 
-    Return the key's partition, its preference list, and the reply or the error of each node.
+    Return the id of its record, its preference list, and the reply or the error of each node.
     """
     replicas, view = coordinator.replicas, coordinator.view
     found = await replicas.find_bucket(bucket)
     quorum = replicas.quorum_for(found, RequestOptions(), "look-up")
     raw = (await coordinator.files_of(found, key).locate(found, key, quorum)).encode()
-    partition = view.ring.partition(found.bucket_id, raw)
     preference = replicas.preferences.preference_list(found.bucket_id, raw, quorum.n, quorum.strict)
     replies: dict[str, InspectReply | Exception] = {}
     for name in (*preference.owners, *(t.name for t in preference.targets if t.fallback_for)):
@@ -33,4 +33,4 @@ async def inspect_key(
             replies[name] = reply
         except Exception as error:
             replies[name] = error
-    return partition, preference, replies
+    return (found.bucket_id, raw), preference, replies

@@ -12,7 +12,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.wire import control_messages, peer_messages
+from dynamo.kernel.wire import control_messages, peer_messages, redundancy_messages
 from dynamo.kernel.wire.batches import BatchDecoder
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 
@@ -32,7 +32,12 @@ class MessageTable:
         *of_features: Sequence[type[PeerMessage]],
         substitutes: Mapping[type[PeerRequest], Substitute] = {},
     ) -> None:
-        lists = (peer_messages.MESSAGES, control_messages.MESSAGES, *of_features)
+        lists = (
+            peer_messages.MESSAGES,
+            control_messages.MESSAGES,
+            redundancy_messages.MESSAGES,
+            *of_features,
+        )
         self.kinds = tuple(kind for kinds in lists for kind in kinds)
         self.substitutes = substitutes
         requests = [kind for kind in self.kinds if issubclass(kind, PeerRequest)]

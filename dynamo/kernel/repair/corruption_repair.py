@@ -15,6 +15,8 @@ So an owner that waits for this node is only given up after `MUTUAL_S`.
 
 Until the record is repaired, reads of it fail on this node. If no owner has the record, it stays
 corrupt until a client overwrites or deletes it.
+
+Damage that outlasts an attempt at repair is stored, so that a restart does not hide it.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_miss
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
@@ -67,6 +70,9 @@ class ChunkRebuilder(Protocol):
     def chunk_lost(self, digest: bytes) -> None:
         """Learn that this node needs a chunk that no other node has sent. This may be repeated."""
 
+    def look_at(self, bucket_id: bytes, row: bytes) -> None:
+        """Learn that the row of a fragment is corrupt."""
+
 
 @attrs.define(eq=False)
 class CorruptionRepair(Task):
@@ -85,6 +91,15 @@ class CorruptionRepair(Task):
     tell: Tell
     rebuilders: list[ChunkRebuilder] = attrs.field(factory=list)
     repaired: int = 0
+    found: int = 0
+    """Rises whenever new damage is reported."""
+
+    vanished: int = 0
+    """Rises whenever a read misses a chunk. Others may have vanished with it."""
+
+    unreadable: dict[bytes, ChunkFault] = attrs.field(factory=dict)
+    """The queued chunks whose file may still exist, although its last read has failed."""
+
     _busy_since: float | None = None
     """Time since which anything has been waiting for its repair, None if nothing is."""
 
@@ -100,11 +115,29 @@ class CorruptionRepair(Task):
 
     _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
 
+    _untried: int = 0
+    """The places in the longer queue up to its newest entry. Lasting damage must not delay it."""
+
     _rows: RowRepair = attrs.field(init=False)
+    _stored: KnownDamage = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._rows = RowRepair(self.records)
         self.records.damage_watchers.append(self)
+        self._stored = KnownDamage.read(self.records.engine.view())
+        self._bad_records = dict.fromkeys(self._stored.records)
+        self.unreadable = dict(self._stored.chunks)
+        self._bad_chunks = dict.fromkeys(self.unreadable)
+        self.found = int(self.has_damage)
+
+    @property
+    def has_corrupt_records(self) -> bool:
+        return bool(self._bad_records or self._given_up)
+
+    @property
+    def has_damage(self) -> bool:
+        """True if a record or chunk of this disk is known to be damaged."""
+        return self.has_corrupt_records or bool(self._bad_chunks)
 
     def count_corruption(self, kind: str) -> None:
         self.metrics.corruption_found(kind)
@@ -114,7 +147,8 @@ class CorruptionRepair(Task):
         record_id = (bucket_id, key)
         if self._given_up.get(record_id, 0.0) > self.clock.seconds():
             return
-        self._given_up.pop(record_id, None)
+        is_known = self._given_up.pop(record_id, None) is not None or record_id in self._bad_records
+        self.found += not is_known
         if record_id not in self._bad_records and len(self._bad_records) < WAITING_MAX:
             self._bad_records[record_id] = None
             self._begin()
@@ -124,11 +158,34 @@ class CorruptionRepair(Task):
         if isinstance(error, Corrupt):
             log.error("A chunk is corrupt and is fetched from another node: {why}", why=error)
             self.count_corruption("chunk")
-        elif not chunk_references.references(self.records.engine.view(), digest):
-            return  # No record of this node needs it.
-        if digest not in self._bad_chunks and len(self._bad_chunks) < WAITING_MAX:
-            self._bad_chunks[digest] = None
-            self._begin()
+        is_new = digest not in self._bad_chunks
+        if self.queue_chunk(digest, error) and is_new and digest in self._bad_chunks:
+            self.vanished += isinstance(error, MissingChunks)
+
+    def queue_chunk(self, digest: bytes, error: StorageFault) -> bool:
+        """Queue a damaged chunk. Return False if no record or fragment of this node needs it."""
+        is_needed = chunk_references.references(self.records.engine.view(), digest) > 0
+        if not (is_needed or isinstance(error, Corrupt)):
+            return False
+        if digest not in self._bad_chunks:
+            has_space = len(self._bad_chunks) < WAITING_MAX
+            # The inventory finds absent chunks by itself, and reports them again on each pass.
+            self.found += has_space or not isinstance(error, MissingChunks)
+            if has_space:
+                self._bad_chunks[digest] = None
+                self._begin()
+        self._note_read(digest, error)
+        return is_needed
+
+    def chunk_intact(self, digest: bytes) -> None:
+        """Learn that a chunk has been read or written successfully."""
+        self.unreadable.pop(digest, None)
+
+    def _note_read(self, digest: bytes, error: StorageFault) -> None:
+        if isinstance(error, MissingChunks):
+            self.unreadable.pop(digest, None)
+        elif digest in self._bad_chunks:
+            self.unreadable[digest] = "corrupt" if isinstance(error, Corrupt) else "error"
 
     async def fetch_now(self, digests: Sequence[bytes]) -> int:
         """Fetch missing chunks. Return how many of them cannot be had now, and have to wait."""
@@ -139,6 +196,7 @@ class CorruptionRepair(Task):
         return fetched.count(False)
 
     def _begin(self) -> None:
+        self._untried = max(len(self._bad_records), len(self._bad_chunks))
         if self._busy_since is None:
             self._busy_since, self._repaired_before = self.clock.seconds(), self.repaired
         self.wake()
@@ -159,20 +217,25 @@ class CorruptionRepair(Task):
     def is_restoring(self) -> bool:
         return bool(self._bad_records or self._bad_chunks)
 
-    @property
-    def unrecoverable_count(self) -> int:
-        """Return the number of records that were lately found to be corrupt on all their owners."""
-        return sum(until > self.clock.seconds() for until in self._given_up.values())
-
     async def step(self) -> bool:
-        """Try to repair some records and chunks. Return True if any of them is done."""
+        """Try to repair some records and chunks. Return True if the next ones may follow."""
+        for record_id in [i for i, due in self._given_up.items() if due <= self.clock.seconds()]:
+            self.record_corrupt(*record_id)  # A client may have replaced it, or an owner returned.
         keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
+        self._untried = max(self._untried - BATCH, 0)
         healed = await all_results([self._mend_record(*key) for key in keys])
         settled = _settle(self._bad_records, keys, healed)
         fetched = await all_results([self._mend_chunk(digest) for digest in digests])
         settled = _settle(self._bad_chunks, digests, fetched) or settled
         self._end()
-        return settled
+        await self._store_damage()
+        return settled or self._untried > 0
+
+    async def _store_damage(self) -> None:
+        damage = KnownDamage.sample({*self._bad_records, *self._given_up}, self.unreadable)
+        if damage != self._stored:
+            await self.records.submit(lambda txn, _: damage.write(txn), frees_space=True)
+            self._stored = damage
 
     async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Try to repair a record. Return True if there is nothing left to do for it."""
@@ -302,13 +365,18 @@ class CorruptionRepair(Task):
 
     async def _mend_chunk(self, digest: bytes) -> bool:
         """Try to fetch a chunk. Return True if there is nothing left to do for it."""
+        if is_done := await self._fetch_chunk(digest):
+            self.chunk_intact(digest)
+        return is_done
+
+    async def _fetch_chunk(self, digest: bytes) -> bool:
         if not chunk_references.references(self.records.engine.view(), digest):
             return True
         try:
             await self.records.chunks.read(digest)
             return True
-        except StorageFault:
-            pass
+        except StorageFault as error:
+            self._note_read(digest, error)
         room = await self.view.transfers.take(LARGE_READ)
         try:
             with room:

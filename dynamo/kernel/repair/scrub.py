@@ -1,10 +1,11 @@
 """Scrub: reads everything on this disk again and again, to find what has become corrupt.
 
-A pass goes through six parts in order: hints, owned records, copies held for others, the chunks
-that they refer to, chunk files without a reference, and small bodies without a record. A pass
-begins when `interval` seconds have passed since the last one began. It is spread over half of that
-time, so that clients do not notice it, and reads at most `bytes_per_second`. Its position is stored
-now and then, so that it goes on there after a restart.
+A pass goes through these parts in order: hints, owned records, copies held for others, the chunks
+that they refer to, chunk files without a reference, small bodies without a record, bucket states,
+and the rows of fragments. A pass begins when `interval` seconds have passed since the last one
+began, or when an operator hurries the task. It is spread over half of that time, so that clients do
+not notice it, and reads at most `bytes_per_second`. Its position is stored now and then, so that it
+goes on there after a restart.
 `dynamo.kernel.repair.corruption_repair` repairs what is corrupt.
 
 A chunk without a reference may belong to an upload in progress. It is deleted if nobody has needed
@@ -30,6 +31,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.repair.table_checks import check_table
 from dynamo.kernel.storage.disk.preloader import pages_read
 from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import TABLES
@@ -76,7 +78,7 @@ HINTS_MAX = 1000
 WRITE_DOWN_S = 30.0
 """Seconds after which the position of the pass is stored again."""
 
-HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES = range(6)
+HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES, BUCKETS, FRAGMENTS = range(8)
 """The parts of a pass, in order."""
 
 START = ScrubPosition()
@@ -106,6 +108,7 @@ class Scrubber(Task):
 
     _position: ScrubPosition = START
     _under_way: bool = False
+    _restarts: bool = False
     _due: float = 0.0
     """Time when the next pass may begin."""
 
@@ -140,9 +143,15 @@ class Scrubber(Task):
         await self._audit.step()
         return True
 
+    def hurry(self) -> None:
+        """Verify the whole disk again, including what the present pass has covered already."""
+        self._restarts = True
+
     async def _go_on(self) -> bool:
         """Verify a piece of the disk. Return True if the next piece may follow at once."""
         now = self.clock.seconds()
+        if self._restarts:
+            self._restarts, self._under_way, self._position, self._due = False, False, START, now
         if not self._under_way:
             if now < self._due:
                 return False
@@ -201,11 +210,13 @@ class Scrubber(Task):
             return await self._rows(TABLES[part - RECORDS])
         if part == BODIES:
             return await self._bodies()
+        if part in (BUCKETS, FRAGMENTS):
+            return await self._table("buckets" if part == BUCKETS else "fragments")
         return await (self._chunk() if part == CHUNKS else self._unreferred())
 
     def _next_part(self) -> None:
         part = self._position.part + 1
-        self._position = ScrubPosition(part) if part <= BODIES else START
+        self._position = ScrubPosition(part) if part <= FRAGMENTS else START
 
     # Rows.
 
@@ -277,6 +288,14 @@ class Scrubber(Task):
             log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
             await self._repair.delete_unnamed(unnamed)
         return ROWS_MAX * ROW_BYTES
+
+    async def _table(self, table: str) -> int:
+        page = await check_table(self.corruption_repair, table, self._position.key)
+        if page.following is None:
+            self._next_part()
+        else:
+            self._position = ScrubPosition(self._position.part, b"", page.following)
+        return max(page.size, LOOK_BYTES)
 
     # Chunks.
 

@@ -16,7 +16,7 @@ from dynamo.http.request import Request
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.coordinator.inspection import inspect_key
+from dynamo.kernel.coordinator.inspection import PATIENCE_S, inspect_key
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
@@ -25,6 +25,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
@@ -44,6 +45,7 @@ from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.greeting import warnings
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.rest.client_rights import rights_of
+from dynamo.runtime.outcomes import all_results
 from dynamo.text.moments import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
@@ -99,7 +101,8 @@ class OperatorApi:
     )
     async def get_metrics(self, request: Request) -> Answer:
         """Get the metrics of this node."""
-        await self.check.room.count_for_metrics()
+        check = self.check
+        await all_results([check.room.count_for_metrics(), check.redundancy.refresh_if_old()])
         return Answer(200, TEXT, await self.check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
@@ -166,7 +169,7 @@ class OperatorApi:
     async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the owners of a file, and the versions that each node holds."""
         name, file, coordinator = decode_bucket(bucket), decode_key(key), self.kernel.coordinator
-        partition, preference, replies = await inspect_key(coordinator, name, file)
+        record_id, preference, replies = await inspect_key(coordinator, name, file)
         is_latest = (await coordinator.find_bucket(name)).properties.conflicts == "latest"
         actors: set[str] = set()
         for reply in replies.values():
@@ -175,6 +178,7 @@ class OperatorApi:
                 actors.update(record.context)
                 for version in record.siblings():
                     rights_of(request).require_stored(name, file, version)
+        locations = await self.kernel.redundancy.locator.locate_key(*record_id, PATIENCE_S / 2)
         shown, hosts = short_names(actors), group_by_host(self.view.members())
         replicas = [
             _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)
@@ -183,7 +187,15 @@ class OperatorApi:
         owners = hosts_of(preference.owners)
         fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
         stand_ins = [host for host in fallbacks if host not in owners]
-        return json_answer(PlacementJson(partition, owners, stand_ins, replicas))
+        damaged = hosts_of(name for each in locations for name in each.damaged_members)
+        placement = PlacementJson(
+            self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged
+        )
+        if self.view.protocol.all_speak(REDUNDANCY_REPORTS):
+            placement.state = min(
+                locations, key=lambda each: (each.spare >= 0, each.spare - each.target)
+            ).state
+        return json_answer(placement)
 
 
 def _time(seconds: float | None) -> str | None:

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.redundancy.rules.shards import FileState
 from dynamo.ops.cluster.member_json import MemberJson
 from dynamo.ops.cluster.ring_api import RingChangeJson
 from dynamo.rest.parameters import Moment
@@ -123,6 +124,11 @@ class PlacementJson(msgspec.Struct):
     """Nodes in the place of owners that are down."""
 
     replicas: list[ReplicaJson]
+    damaged: list[str] = []
+    """The nodes whose replica or fragment lacks chunks, or has corrupt ones."""
+
+    state: FileState | Literal["unknown"] = "unknown"
+    """The redundancy of the file, or of its worst sibling."""
 
 
 class DisksJson(msgspec.Struct):

@@ -24,6 +24,7 @@ from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.ring.layout.change_plan import (
     HERE,
     ChangePlan,
@@ -80,6 +81,9 @@ class _Remove(msgspec.Struct, forbid_unknown_fields=True):
     name: str
     force: bool = False
     """True to go on although fewer nodes than copies would be left."""
+
+    accept_loss: bool = False
+    """True to go on although the node may have the last copy of files."""
 
 
 class _StartedChange(msgspec.Struct):
@@ -165,6 +169,9 @@ class _Plan(msgspec.Struct):
     warnings: list[str]
     """Further sentences on coded files, which name a risk or a hindrance."""
 
+    loss: str | None = None
+    """The files that a removal may lose. It then needs `accept_loss`."""
+
 
 @attrs.define(eq=False)
 class RingApi:
@@ -172,6 +179,7 @@ class RingApi:
 
     view: ClusterView
     changing: RingChanges
+    redundancy: Redundancy
 
     underway: Callable[[], RingChangeStatus]
     """Returns this node's progress with a change of the ring."""
@@ -236,7 +244,10 @@ class RingApi:
                 fragments = coded.plan_change(ring, after, alive - restoring)
             return _plan_json(made, why, fragments, rates)
 
-        return json_answer(await self._compute_plan(compute))
+        content = await self._compute_plan(compute)
+        if change.kind == "remove":
+            content.loss = await self._describe_loss(change.name) or None
+        return json_answer(content)
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
@@ -264,12 +275,25 @@ class RingApi:
     async def remove_member(self, request: Request) -> Answer:
         """Begin to take a dead node out of the ring."""
         asked = await read_json(request, _Remove)
+        if not asked.accept_loss and (loss := await self._describe_loss(asked.name)):
+            raise Refused(
+                "last_copies",
+                f"{asked.name} cannot hand over its data. {loss} Try to start it again first. Only "
+                'if its disks are lost for good, send {"accept_loss": true}.',
+            )
         return self._answer_started(
             await self._wait_for_start(
                 self._ring_control(request).remove(asked.name, force=asked.force)
             ),
             f"{asked.name} leaves the ring once the other members have new copies of its data",
         )
+
+    async def _describe_loss(self, host: str) -> str:
+        """Return what the removal of a host may lose. "" also if it cannot be removed anyway."""
+        view, members = self.view, self.view.ring.members_of(host)
+        if not members or host in view.layout.removed or any(map(view.is_healthy, members)):
+            return ""
+        return (await self.redundancy.survey()).describe_loss(members)
 
     def _ring_control(self, request: Request) -> RingChanges:
         # If this process was stopped for hours, the request may be as old. Its client may have

@@ -7,13 +7,15 @@ from typing import Protocol
 import attrs
 import msgspec
 
-from dynamo.http.description import describe
+from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remedy, Severity
 from dynamo.rest.parameters import Moment
 from dynamo.text.moments import timestamp
+
+PARAMETERS: Named = {"scope": about(str, "`node` to ask no other node about redundancy.")}
 
 
 class _Problem(msgspec.Struct):
@@ -42,8 +44,8 @@ class ProblemsJson(msgspec.Struct):
 class KnownProblems(Protocol):
     """The problems of this host. `dynamo.features.multicore.host_problems` has them."""
 
-    async def refresh(self) -> None:
-        """Ask the other processes of this host for their problems."""
+    async def refresh(self, *, is_local: bool = False) -> None:
+        """Ask the other processes for their problems and, unless `is_local`, make a survey."""
 
     def latest(self) -> list[Found]:
         """Return the problems without waiting, the worst first."""
@@ -61,10 +63,10 @@ class ProblemsApi:
     app = ApiRoutes()
 
     @app.route("/v1/problems", methods=["GET"])
-    @describe("Cluster", answers={200: ProblemsJson})
+    @describe("Cluster", query=PARAMETERS, answers={200: ProblemsJson})
     async def list_problems(self, request: Request) -> Answer:
         """List the problems, what each means for files, and what to do about it."""
-        await self.problems.refresh()
+        await self.problems.refresh(is_local=b"scope=node" in request.head.query.split(b"&"))
         return json_answer(problems_json(self.problems))
 
 

@@ -151,7 +151,6 @@ class Examiner:
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
             restored=health.restored,
             damaged=corruption_repair.progress()[1],
-            lost=corruption_repair.unrecoverable_count,
             set_aside=health.set_aside,
             limit=health.limit,
         )

@@ -21,17 +21,17 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
 from dynamo.ops.background_api import adopt_pauses
-from dynamo.ops.problems.examiner import LOOK_S, Examiner, look_at_members
+from dynamo.ops.problems.examiner import LOOK_S, Examiner
 from dynamo.ops.problems.notices import problem_began, problem_ended
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import (
     WORSE_FORMS,
-    Partitions,
     Problem,
     Snapshot,
 )
 from dynamo.ops.processes import HostProcesses
+from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.ops.room.watch import RoomWatch
 from dynamo.runtime import stalls
 from dynamo.runtime.stalls import timed
@@ -54,6 +54,7 @@ class SelfCheck:
     kernel: Kernel
     examiner: Examiner
     room: RoomWatch
+    redundancy: RedundancyWatch
     processes: HostProcesses
     features: Sequence[ProblemSource] = ()
 
@@ -97,17 +98,15 @@ class SelfCheck:
     def problems(self) -> list[tuple[Problem, float]]:
         """Return the present problems, the worst first. Each comes with the time when it was first
         seen, in seconds since the epoch."""
-        found = find_problems(
-            self.examiner.snapshot(), (p for each in self.features for p in each.problems())
-        )
+        seen = self.examiner.snapshot()
+        if self.redundancy.has_unavailable_data:
+            seen = attrs.evolve(seen, has_unavailable_data=True)
+        sources: list[ProblemSource] = [self.redundancy, *self.features]
+        found = find_problems(seen, (p for each in sources for p in each.problems()))
         keys = [(problem.code, problem.about) for problem in found]
         now = (self.kernel.env.wall_clock(), self.clock.seconds())
         self._since = {key: self._since.get(key, now) for key in keys}
         return [(problem, self._since[key][0]) for problem, key in zip(found, keys, strict=True)]
-
-    def partitions(self) -> Partitions:
-        """Return how many partitions have all copies within reach, fewer, or too few to be read."""
-        return look_at_members(self.view, self.kernel.coordinator.buckets.defaults).partitions
 
     def why_not_ready(self) -> Problem | None:
         """Return the worst problem that keeps this node from serving, or None if it is ready."""
@@ -144,6 +143,7 @@ class SelfCheck:
         """Yield the metrics of the room, of problems, long turns, disk faults and certificates."""
         health, certificates = self.kernel.storage.disk.health, self.examiner.certificates
         yield from self.room.readings()
+        yield from self.redundancy.readings()
         yield from self.examiner.speed.readings()
         found = Counter((problem.code, problem.severity) for problem, _ in self.problems())
         yield Gauge("problems", found, ("code", "severity"))
@@ -160,6 +160,7 @@ class SelfCheck:
         self._timer = self.clock.callLater(LOOK_S, self._look)
         self.kernel.cluster.identity.traffic()  # It needs regular readings.
         self.room.look()
+        self.redundancy.look()
         self.examiner.speed.look()
         self._adopt_pauses()
         self._awaited_processes()  # It notes the end of the start, also if nobody asks.

@@ -256,7 +256,7 @@ class Rings:
             there = [n for n in others if n in self._world.members]
             if there:
                 change.asking = True
-                told = {"name": name, "force": True}
+                told = {"name": name, "force": True, "accept_loss": True}
                 self._ask(there[number % len(there)], b"/v1/cluster/remove", told, answered)
 
     def _is_held_dead(self, name: str) -> bool:

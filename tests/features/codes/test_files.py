@@ -13,7 +13,9 @@ from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.state.store_format import CODED_FILES, format_of
+from dynamo.ops.redundancy.rules import find_problems
 from tests.features.codes.cluster import BODY, CHUNK, CodedCluster, content
+from tests.support.surveys import survey, take_inventory
 
 STORED = len(BODY) + 2 * (2 * CHUNK + 38)
 """The bytes that `BODY` takes with 4+2. Its third stripe has 150 bytes, and is cut."""
@@ -30,7 +32,10 @@ def read_range(cluster: CodedCluster, at: str, start: int, stop: int) -> bytes:
 
 
 def problems(cluster: CodedCluster) -> set[tuple[str, str]]:
-    return {(p.code, p.severity) for node in cluster.up for p in node.codes.status.problems()}
+    take_inventory(cluster)
+    found = [p for node in cluster.up for p in node.codes.status.problems()]
+    found += [p for node in cluster.up for p in find_problems(survey(cluster, node.name))]
+    return {(p.code, p.severity) for p in found}
 
 
 def test_a_coded_file_takes_half_the_room_and_survives_any_two_losses() -> None:
@@ -56,6 +61,7 @@ def test_a_healthy_read_asks_one_holder_and_a_degraded_one_gives_any_range() -> 
     cluster.cut(second, known=False)
     for start, stop in (*ranges, (949, 950)):
         assert read_range(cluster, entry, start, stop) == BODY[start:stop]
+    cluster.heal(second)
     assert ("fragments_missing", "warn") in problems(cluster)
 
 
@@ -177,11 +183,13 @@ def test_two_empty_disks_get_their_fragments_back() -> None:
     cluster = CodedCluster()
     cluster.store()
     before = cluster.placed()
-    cluster.replace_disks(cluster.holders()[0], cluster.holders()[5])
+    emptied = cluster.holders()[0], cluster.holders()[5]
+    cluster.replace_disks(*emptied)
+    for name in emptied:
+        cluster.wait(cluster.nodes[name].node_state.end_refill())
+    assert ("fragments_missing", "bad") in problems(cluster)
     cluster.work()
     assert (cluster.placed(), cluster.stored_bytes()) == (before, STORED)
-    assert ("fragments_missing", "bad") in problems(cluster)
-    cluster.pass_time(holding.SHORT_S)
     assert not problems(cluster)
 
 

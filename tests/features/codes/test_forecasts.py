@@ -10,7 +10,6 @@ import pytest
 
 from dynamo.features.codes.rules.forecast import CodedFilesForecast, Free
 from dynamo.features.codes.rules.placement import CodePlan
-from dynamo.features.codes.rules.problems import holders_away
 from dynamo.features.codes.rules.setting import CODE, read_code
 from dynamo.features.codes.rules.words import count_spare, describe_code
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
@@ -104,27 +103,21 @@ def test_full_copies_come_back_only_if_they_fit() -> None:
 
 
 @pytest.mark.parametrize(
-    ("down", "lacking", "words"),
+    ("down", "spare", "words"),
     [
-        (["n6"], [], "survive the loss of 1 more node"),
-        (["n5", "n6"], [], "have no fragment to spare"),
-        (["n5", "n6"], ["n1"], "Without n1, n5 and n6, too few fragments are left"),
+        (["n6"], 1, "survive the loss of 1 more node"),
+        (["n5", "n6"], 0, "have no fragment to spare"),
+        (["n5", "n6"], -1, "Without n5 and n6, too few fragments are left"),
     ],
 )
-def test_to_give_up_a_member_says_what_is_left(
-    down: list[str], lacking: list[str], words: str
-) -> None:
+def test_to_give_up_a_member_says_what_is_left(down: list[str], spare: int, words: str) -> None:
     plan = plan_of("aaaaaa")
-    forecast, whole = CodedFilesForecast({plan: GB}, lacking=lacking), names(plan.ring, *down)
+    forecast, whole = (
+        CodedFilesForecast({plan: GB}, verified={plan.bucket_id: spare}),
+        names(plan.ring, *down),
+    )
     moves = forecast.plan_change(plan.ring, ring_of("aaaaa"), whole)
     assert words in (moves.warnings or moves.notes)[-1]
-    assert bool(forecast.describe_loss(plan.ring, "n6", whole)) == bool(lacking)
-
-
-def test_a_dead_disk_is_no_reason_to_remove_its_node() -> None:
-    problem = holders_away("b", ["n1/2"], 1)
-    assert not any(remedy.command for remedy in problem.do)
-    assert holders_away("b", ["n1/2", "n3", "n3/1"], 0).do[-1].command == "dynamo ring remove n3"
 
 
 def test_the_room_of_disks_is_for_files_such_as_the_present_ones() -> None:

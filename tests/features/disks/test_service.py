@@ -27,6 +27,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import run_here
 from tests.features.disks.conftest import GB, Machine
+from tests.support.surveys import survey_of
 
 
 def change(
@@ -58,7 +59,10 @@ def change(
     view.name, view.refresh = "n1", lambda: succeed(None)
     reactor = Mock(callFromThread=lambda call, seen: call(seen))
     env = Mock(reactor=reactor, in_thread=run_here, disks=HostDisks(tuple(disks)))
-    service = DiskService(Mock(env=env, cluster=Mock(view=view)), machine.data_dir)
+    redundancy = Mock(survey=lambda: succeed(survey_of(ring, down, copies)))
+    service = DiskService(
+        Mock(env=env, redundancy=redundancy, cluster=Mock(view=view)), machine.data_dir
+    )
     outcome: list[Any] = []
     changing = service.change(DiskChange(**{"node": "n1", **asked}))
     Deferred.fromCoroutine(changing).addBoth(outcome.append)
@@ -136,7 +140,7 @@ def test_a_dead_disk_is_replaced_by_a_new_member_in_its_place(machine: Machine, 
     [
         ({"others": 0, "down": ["n1/2"]}, "only copy of about 25 % of all files"),
         ({"copies": 1, "down": ["n1/2"]}, "buckets with n=1"),
-        ({"down": ["n1/2", "n3"]}, "other copies on n3 are away"),
+        ({"down": ["n1/2", "n3"]}, "replicas on n3 are down"),
     ],
 )
 def test_no_last_copy_is_given_up_without_a_word(

@@ -487,7 +487,7 @@ def test_a_record_is_not_lost_because_its_owners_wait_for_the_node_for_a_moment(
     for view in others:
         view.hint_holders = lambda: ("n2",)  # type: ignore[method-assign]
     cluster.mend("n2")
-    assert n2.background.corruption_repair.unrecoverable_count == 0
+    assert n2.background.corruption_repair.progress() == (0, 1)
     for view in others:
         del view.hint_holders
     cluster.mend("n2")

@@ -119,7 +119,9 @@ class Stage(Cluster):
         return self._call(name, b"POST", "/v1/cluster/leave", {"force": True})
 
     def remove(self, name: str, at: str) -> int:
-        return self._call(at, b"POST", "/v1/cluster/remove", {"name": name, "force": True})
+        return self._call(
+            at, b"POST", "/v1/cluster/remove", {"name": name, "force": True, "accept_loss": True}
+        )
 
     def roles(self, at: str) -> dict[str, str]:
         """Return the role of each host, as an operator sees it."""

@@ -51,8 +51,8 @@ class CodedFilesForecast(Forecast):
     owned: Mapping[str, int] = attrs.field(factory=dict)
     """The part of them whose records each member owns."""
 
-    lacking: Collection[str] = ()
-    """The members that are rebuilding lost fragments."""
+    verified: Mapping[bytes, int] = attrs.field(factory=dict)
+    """By bucket id, the host failures that its coded files are verified to survive."""
 
     free: Mapping[str, Free] = attrs.field(factory=dict)
 
@@ -79,7 +79,7 @@ class CodedFilesForecast(Forecast):
                 warnings += describe_zones(group.then)
             if group.now.k > 1:
                 away = self._away(before, whole)
-                spare = fewest_spare(group.now, away)
+                spare = min([fewest_spare(group.now, away), *self._verified(group.now)])
                 (notes if spare > 0 else warnings).append(_describe_spare(group, away, spare))
         going = [m.name for m in before.members if not after.has_member(m.name)]
         down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
@@ -90,19 +90,6 @@ class CodedFilesForecast(Forecast):
         warnings += filter(None, [overflow])
         total, most = sum(gets.values()), max(gets.values(), default=0)
         return FragmentMoves(round(total), round(most), tuple(notes), tuple(warnings), not overflow)
-
-    def describe_loss(self, ring: Ring, dead: str, whole: Collection[str]) -> str:
-        """Return what may be lost if a dead member is given up, as a sentence, or ""."""
-        away = {dead, *self._away(ring, whole)}
-        for group in self._groups(ring, ring) if ring.has_member(dead) else ():
-            lacking = (away.intersection(each) for each in _holders(group.now) if dead in each)
-            others = {name for gone in lacking if len(gone) > group.now.spare for name in gone}
-            if group.now.k > 1 and others:
-                return (
-                    f"Coded files in {group.buckets} may be lost with it, because their "
-                    f"fragments on {name_away(others - {dead})} are away or incomplete too."
-                )
-        return ""
 
     def overflow(self, new: CodePlan) -> str:
         """Return a sentence if the coded files of a bucket would not fit with a new code, or ""."""
@@ -123,8 +110,12 @@ class CodedFilesForecast(Forecast):
                 )
         return ""
 
+    def _verified(self, like: CodePlan) -> Iterator[int]:
+        alike = (plan.bucket_id for plan in self.sizes if plan.setting.code == like.setting.code)
+        return (self.verified[bucket_id] for bucket_id in alike if bucket_id in self.verified)
+
     def _away(self, ring: Ring, whole: Collection[str]) -> list[str]:
-        return [m.name for m in ring.members if m.name not in whole or m.name in self.lacking]
+        return [m.name for m in ring.members if m.name not in whole]
 
     def _groups(self, before: Ring, after: Ring) -> list[_Group]:
         alike: dict[tuple[int, ...], list[CodePlan]] = {}
@@ -198,6 +189,11 @@ def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
         return (
             f"Coded files in {group.buckets} survive the loss of "
             f"{spoken_count(spare, 'more node' if away else 'node')} meanwhile."
+        )
+    if not away:
+        return (
+            f"Fragments in {group.buckets} are missing or not verified, so one more lost disk may "
+            "lose files. Run `dynamo wait` first."
         )
     if spare == 0:
         return (

@@ -40,8 +40,8 @@ export function movedShare() {
 
 function places(ring, many) {
   const away = new Set(cluster.members.filter(isAway).map(member => member.name));
-  const {whole = 1, short = 0, unreadable = 0} = cluster.partitions ?? {};
-  const total = whole + short + unreadable;
+  const {whole = 1, short = 0, unreadable = 0, unknown = 0} = cluster.partitions ?? {};
+  const total = whole + short + unreadable + unknown;
   const seen = {away, many, shares: {gone: short / total, lost: unreadable / total}, moved: movedShare()};
   const key = JSON.stringify([[...away], many, short, unreadable, seen.moved.toFixed(2)]);
   if (drawn.ring !== ring || drawn.key !== key) drawn = {ring, key, places: drawPlaces(ring, seen)};

@@ -5,7 +5,7 @@ import {encodeKey, get} from "./api.js";
 /** Files of at most so many bytes are never coded. */
 const CHUNK = 1024 * 1024;
 
-const STATES = {there: "has", missing: "lacks", away: "is away with", moving: "hands over"};
+const STATES = {there: "has", missing: "lacks", damaged: "has a damaged copy of", away: "is away with", moving: "hands over"};
 
 /** Return the answer of `/v1/ring/BUCKET/KEY`, and as `large` the versions that a code concerns. */
 export async function locate(bucket, key, options) {

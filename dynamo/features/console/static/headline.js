@@ -43,8 +43,8 @@ function problems() {
 }
 
 function manyAway(away) {
-  const {short = 0, unreadable = 0, whole = 0} = cluster.partitions ?? {};
-  const total = count(short + unreadable + whole);
+  const {short = 0, unreadable = 0, whole = 0, unknown = 0} = cluster.partitions ?? {};
+  const total = count(short + unreadable + whole + unknown);
   // With fewer nodes than copies, none can be removed.
   const isEnough = cluster.members.length - away.length >= (cluster.ring?.copies ?? 1);
   return {
@@ -98,6 +98,8 @@ function change() {
 
 function well() {
   if (!cluster.members.length || !cluster.partitions) return {severity: "none", says: "Asking the node…", means: ""};
+  const {short, unreadable, unknown} = cluster.partitions;
+  if (short || unreadable || unknown) return {severity: "none", says: "Checking redundancy…", means: ""};
   const nodes = cluster.members.length;
   const copies = Math.min(cluster.ring?.copies ?? 0, nodes);
   const means = nodes === 1 ? "One node has the only copy of each file. Copies appear when more nodes join."

@@ -42,7 +42,7 @@ async function update(outcome) {
 function begin(force) {
   asked.busy = true;
   draw();
-  update(change(asked.kind, asked.name, force ? {force} : {}));
+  update(change(asked.kind, asked.name, {...force && {force}, ...asked.plan.loss && {accept_loss: true}}));
 }
 
 async function change(kind, name, told) {
@@ -64,7 +64,7 @@ function lastStep(force) {
   if (kind === "leave" && name !== cluster.node) {
     return html`<a class="button" href=${consoleOf(memberNamed(name))}>Continue at ${name}</a>`;
   }
-  return html`<button class="danger" ?disabled=${busy} @click=${() => begin(force)}>${VERBS[kind](name)}${force ? ", with fewer copies" : ""}</button>`;
+  return html`<button class="danger" ?disabled=${busy} @click=${() => begin(force)}>${VERBS[kind](name)}${asked.plan.loss ? ", and accept the loss" : force ? ", with fewer copies" : ""}</button>`;
 }
 
 function draw() {
@@ -75,6 +75,7 @@ function draw() {
     <p>${EFFECTS[kind](name)}</p>
     ${plan ? facts(plan) : error ? nothing : html`<p class="dim" role="status">Making a plan…</p>`}
     ${plan?.lowest_copies === 0 ? html`<p class="notice bad">Some files have no complete copy on the nodes that are up now.${kind === "remove" ? ` What only ${name} has will be lost.` : ""}</p>` : nothing}
+    ${plan?.loss ? html`<p class="notice bad wrap">${name} cannot hand over its data. ${plan.loss}</p>` : nothing}
     ${plan?.notes?.map(note => html`<p class="wrap">${note}</p>`)}
     ${plan?.warnings?.map(warning => html`<p class="notice bad wrap">${warning}</p>`)}
     ${why ? html`<p class="notice">${why}${why.endsWith(".") ? "" : "."}</p>` : nothing}

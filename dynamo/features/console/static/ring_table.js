@@ -17,11 +17,11 @@ export function ringTable() {
 }
 
 function table(ring, members, partitions) {
-  const {whole, short, unreadable} = partitions ?? {};
+  const {whole, short, unreadable, unknown} = partitions ?? {};
   const bands = Array.from({length: ring.copies}, (_, band) => band);
   const places = countPlaces(ring);
   const listed = byNeed(members).slice(0, ROWS_MAX);
-  return html`<p>Of ${count(ring.partitions)} places ${count(whole)} have all copies, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.</p>
+  return html`<p>Of ${count(ring.partitions)} places ${count(whole)} have all copies, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.${unknown ? ` ${count(unknown)} are not verified.` : ""}</p>
     <table><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Copy ${band + 1}</th>`)}</tr></thead>
       <tbody>${listed.map(member => html`<tr><th scope="row">${member.name}</th><td>${wordsOf(member)}</td>
         ${bands.map(band => html`<td class="number">${count(places.get(member.name)?.[band] ?? 0)}</td>`)}</tr>`)}</tbody></table>

@@ -1,4 +1,4 @@
-"""The effect of a change of disks: on the room, on the data that moves, and on what may be lost.
+"""The effect of a change of disks: on the capacity, and on the data that moves.
 
 The sizes are estimates. They assume that the files are spread evenly over the partitions.
 """
@@ -6,7 +6,7 @@ The sizes are estimates. They assume that the files are spread evenly over the p
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
 
 import attrs
 
@@ -75,26 +75,3 @@ def count_moves(before: Ring, after: Ring) -> int:
         len(set(after.owners(partition, copies)) - set(before.owners(partition, copies)))
         for partition in range(before.partitions)
     )
-
-
-def describe_loss(ring: Ring, dead: str, whole: Collection[str], counts: Iterable[int]) -> str:
-    """Return what may be lost if a dead member is given up, as a sentence, or "".
-
-    `whole` has the members that are up and lack nothing. `counts` are the numbers of copies that
-    buckets have.
-    """
-    missing: set[str] = set()
-    for copies in sorted(counts) if ring.has_member(dead) else ():
-        groups = [ring.owners(partition, copies) for partition in range(ring.partitions)]
-        shared = [owners for owners in groups if dead in owners]
-        if shared and len(shared[0]) == 1:
-            which = "all files" if len(ring.hosts) == 1 else "the files in buckets with n=1"
-            percent = max(round(100 * len(shared) / ring.partitions), 1)
-            return f"It has the only copy of about {percent} % of {which}."
-        missing.update(name for owners in shared for name in owners if name not in whole)
-    if others := sorted({host_of(name) for name in missing - {dead}}):
-        return (
-            f"It may have the last copy of some files, because their other copies on "
-            f"{' and '.join(others)} are away or incomplete."
-        )
-    return ""

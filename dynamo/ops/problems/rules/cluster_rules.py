@@ -52,7 +52,10 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
-    found += [*_waiting_problems(seen), *_exposure_problems(seen), *of_features]
+    found += [*_waiting_problems(seen), *_exposure_problems(seen)]
+    # The survey of redundancy also sees the partitions that lack a quorum.
+    lacks_quorum = seen.partitions.unreadable or seen.alive < seen.needed
+    found += (p for p in of_features if not (lacks_quorum and p.code == "partitions_unreadable"))
     return sorted(found, key=urgency)
 
 
@@ -184,7 +187,9 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
     state = "was stopped" if other.liveness == "left" else "is away"
     long = ", for over an hour" if other.away_s >= GONE_FOR_GOOD_S else ""
     serves = seen.joined and seen.alive >= seen.needed and not seen.partitions.unreadable
-    harmless = " Nothing is refused, nothing is lost." if serves else ""
+    harmless = (
+        " Nothing is refused, nothing is lost." if serves and not seen.has_unavailable_data else ""
+    )
     if serves and _may_lack_files(seen) and seen.copies_least < seen.copies:
         harmless = " Some files of buckets with fewer copies may be out of reach."
     kept = "Other nodes keep what is written for it."

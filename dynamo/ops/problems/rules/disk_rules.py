@@ -104,20 +104,6 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
             "If files were in them, the node fetches copies from other nodes.",
             (Remedy(f"Keep clean-up jobs away from {disk.where}."),),
         )
-    if disk.lost:
-        yield Problem(
-            "files_lost",
-            "bad",
-            me,
-            f"{spoken_count(disk.lost, 'file')} on {part} {'is' if disk.lost == 1 else 'are'} "
-            "damaged, and no other node has a good copy.",
-            f"{'It' if disk.lost == 1 else 'They'} cannot be read any more.",
-            (
-                Remedy(
-                    "Store such files again, or delete them. `dynamo ls --recursive` marks them."
-                ),
-            ),
-        )
     if disk.damaged:
         says = (
             f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {part} "
@@ -125,13 +111,13 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
         )
         again = Remedy("Replace the disk if this happens again.")
         if seen.neighbours:
-            means = "Other nodes send good copies to replace what is damaged."
+            means = "They are repaired from other nodes, where these have intact copies."
             yield Problem("copies_damaged", "warn", me, says, means, (again,))
         else:
             means = (
                 "There is no other node with a copy, so the files with these parts cannot be read."
             )
-            restore = Remedy("Store these files again from a backup, or delete them.")
+            restore = Remedy("List these files, and restore them from a backup.", "dynamo scrub")
             yield Problem("copies_damaged", "bad", me, says, means, (restore, again))
 
 

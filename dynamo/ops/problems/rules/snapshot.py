@@ -79,6 +79,9 @@ class Partitions:
     unreadable: int = 0
     """Partitions with too few copies to be read."""
 
+    unknown: int = 0
+    """Partitions whose replicas or fragments have not been verified."""
+
 
 @attrs.frozen(kw_only=True)
 class Neighbour:
@@ -177,9 +180,6 @@ class DiskState:
     damaged: int = 0
     """Number of corrupt copies that are not replaced yet."""
 
-    lost: int = 0
-    """Number of files whose copies are corrupt on all owners."""
-
     set_aside: SetAside = attrs.field(factory=SetAside)
 
     limit: str = ""
@@ -234,6 +234,9 @@ class Snapshot:
 
     process_room: tuple[int, ...] = ()
     """If this node lists no disks, the bytes of disk that each of its processes has."""
+
+    has_unavailable_data: bool = False
+    """True if the last survey of redundancy has found data that cannot be read."""
 
     partitions: Partitions = attrs.field(factory=Partitions)
     neighbours: tuple[Neighbour, ...] = ()

@@ -1,0 +1,167 @@
+"""The routes below `/v1/scrub`."""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from typing import Annotated, TypeVar
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest, NoSuchBucket, NoSuchMember, NotReady, PeerFault, Refused
+from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
+from dynamo.http.description import Named, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES
+from dynamo.kernel.model.formats.versions import NULL, version_id_of
+from dynamo.kernel.model.names import check_bucket
+from dynamo.kernel.redundancy.rules.shards import FileState
+from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS, UNKNOWN
+from dynamo.kernel.wire.redundancy_messages import FileRef
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import read_query
+
+T = TypeVar("T")
+
+PARAMETERS: Named = {
+    "member": about(str, "A node or process in `/v1/cluster`. By default the one that answers."),
+    "bucket": about(str, "The only bucket to verify."),
+    "cursor": about(str, "The `cursor` of the last response."),
+}
+_NOT_POSSIBLE = Refused("not_alive", "The member is down. With `members_too_old`, upgrade it.")
+
+
+class _DamagedFile(msgspec.Struct):
+    """A file of which a replica or fragment is damaged or missing."""
+
+    id: str
+    """Its name for `POST /v1/scrub/files`."""
+
+    bucket: str
+    key: str
+    version_id: str | None
+    is_internal: bool
+    """True for data that belongs to the key and is no version of it, such as an uploaded part."""
+
+    fault: str
+
+
+class _ScrubbedSlice(msgspec.Struct):
+    """The result of about a second of work."""
+
+    cursor: str | None
+    """None at the end."""
+
+    rows: int
+    bytes: int
+    files: list[_DamagedFile]
+    tables: dict[str, int]
+    """The number of corrupt rows that name no file, by table."""
+
+    refilling: bool
+    """True if the member does not have all its replicas yet."""
+
+
+class _FileIds(msgspec.Struct, forbid_unknown_fields=True):
+    ids: Annotated[list[str], msgspec.Meta(max_length=100)]
+
+
+class _FileStates(msgspec.Struct):
+    """The present state of each file, in the order of the request."""
+
+    states: list[FileState]
+
+
+@attrs.define(eq=False)
+class ScrubApi:
+    """The routes `/v1/scrub` and `/v1/scrub/files`."""
+
+    kernel: Kernel
+
+    app = ApiRoutes()
+
+    @app.route("/v1/scrub", methods=["GET"])
+    @describe(
+        "Cluster",
+        query=PARAMETERS,
+        answers={200: _ScrubbedSlice},
+        errors=(NoSuchMember, NoSuchBucket, _NOT_POSSIBLE),
+    )
+    async def scrub_slice(self, request: Request) -> Answer:
+        """Verify the next part of a member's disk. As after any read, damage is then repaired."""
+        given, view = read_query(request, PARAMETERS), self.kernel.cluster.view
+        cursor = _decode(given["cursor"], ScrubCursor) if given.get("cursor") else ScrubCursor()
+        name, bucket_id = given.get("member", view.name), b""
+        if "bucket" in given:
+            bucket_id = (
+                await self.kernel.coordinator.find_bucket(check_bucket(given["bucket"]))
+            ).bucket_id
+        self._require_member(name)
+        try:
+            reply = await view.replica(name).call(ScrubSlice(cursor, bucket_id))
+        except PeerFault as error:
+            raise NotReady(str(error)) from None
+        assert isinstance(reply, SliceReply)
+        buckets = self.kernel.storage.buckets
+        files = [
+            _file_json(buckets.by_id[file.bucket_id].name, file, fault)
+            for file, fault in reply.files
+            if file.bucket_id in buckets.by_id
+        ]
+        following = None if reply.cursor is None else _encode(reply.cursor)
+        return json_answer(
+            _ScrubbedSlice(
+                following, reply.rows, reply.size, files, reply.tables, reply.is_refilling
+            )
+        )
+
+    @app.route("/v1/scrub/files", methods=["POST"])
+    @describe("Cluster", body=_FileIds, answers={200: _FileStates})
+    async def get_file_states(self, request: Request) -> Answer:
+        """Get the present redundancy of files that a scrub has found damaged."""
+        files = [_decode(each, FileRef) for each in (await read_json(request, _FileIds)).ids]
+        if any(len(f.bucket_id) != BASE_BYTES or len(f.content) > CONTENT_ID_BYTES for f in files):
+            raise _foreign_token()
+        states: list[FileState] = [
+            "degraded" if each.state == "healthy" and each.damaged_members else each.state
+            for each in await self.kernel.redundancy.locator.locate(files)
+        ]
+        return json_answer(_FileStates(states))
+
+    def _require_member(self, name: str) -> None:
+        view = self.kernel.cluster.view
+        if name == view.name:
+            return
+        if not (view.layout.knows(name) or is_there(view, name)):
+            raise NoSuchMember(name)
+        if not is_there(view, name):
+            raise Refused("not_alive", f"{name} is down.")
+        if UNKNOWN < view.protocol.version_of(name) < REDUNDANCY_REPORTS:
+            raise Refused("members_too_old", f"{name} needs release 0.5.0 or later.")
+
+
+def _file_json(bucket: str, file: FileRef, fault: str) -> _DamagedFile:
+    key = file.key.decode(errors="replace")
+    version = version_id_of(key)
+    shown = None if version in ("", NULL) else version
+    return _DamagedFile(_encode(file), bucket, key.partition("\0")[0], shown, not version, fault)
+
+
+def _encode(value: object) -> str:
+    return urlsafe_b64encode(msgspec.msgpack.encode(value)).decode()
+
+
+def _decode(text: str, kind: type[T]) -> T:
+    try:
+        return msgspec.msgpack.decode(urlsafe_b64decode(text), type=kind)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        raise _foreign_token() from None
+
+
+def _foreign_token() -> BadRequest:
+    return BadRequest("bad_parameter", "Send a cursor or an id as GET /v1/scrub has returned it.")

@@ -1,0 +1,56 @@
+"""The request to verify a slice of a member's disk, and its reply."""
+
+from __future__ import annotations
+
+import msgspec
+
+from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.redundancy_messages import FileRef
+
+SCRUBS = Lane(2)
+
+
+class ScrubCursor(msgspec.Struct, frozen=True, array_like=True):
+    """The position at which a scrub continues."""
+
+    stage: int = 0
+    """An index into `dynamo.features.scrub.service.STAGES`."""
+
+    bucket_id: bytes = b""
+    row: bytes = b""
+    chunks: int = 0
+    """The number of the row's chunks that are verified."""
+
+
+class ScrubSlice(PeerRequest, frozen=True, tag=142):
+    """Ask the peer to verify its disk for about a second."""
+
+    lane = SCRUBS
+    since = REDUNDANCY_REPORTS
+
+    cursor: ScrubCursor
+    bucket_id: bytes = b""
+    """Empty for all buckets and all tables."""
+
+
+class SliceReply(PeerReply, frozen=True, tag=142):
+    """The reply to `ScrubSlice`."""
+
+    cursor: ScrubCursor | None
+    """None at the end."""
+
+    rows: int
+    size: int
+    """The bytes of the chunks that were read."""
+
+    files: tuple[tuple[FileRef, str], ...]
+    """The damaged files, each with its fault."""
+
+    tables: dict[str, int]
+    """The number of corrupt rows that name no file, by table."""
+
+    is_refilling: bool
+
+
+MESSAGES = (ScrubSlice, SliceReply)

@@ -1,0 +1,151 @@
+"""Verifies a slice of this member's disk, and hands the damage to the tasks that repair it."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import BadRequest, Corrupt, MissingChunks, NotReady, StorageFault
+from dynamo.features.codes.service import Codes
+from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.redundancy.holdings import FILE_TABLES, StoredFile, read_page
+from dynamo.kernel.repair.table_checks import CHECKS, check_table
+from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX
+from dynamo.kernel.storage.records.chunk_references import references
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.wire.redundancy_messages import FileRef, InspectFiles
+
+STAGES = tuple(dict.fromkeys((*FILE_TABLES, *CHECKS)))
+"""All tables. Bodies are verified with their records."""
+
+SLICE_S = 1.0
+FILES_MAX = 500
+"""A slice ends early when it has found so many damaged files."""
+
+
+def answer_slice(kernel: Kernel, codes: Codes, op: ScrubSlice) -> Deferred[SliceReply]:
+    """Answer a `ScrubSlice`."""
+    until = kernel.env.reactor.seconds() + SLICE_S
+    return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, until).run(op.cursor))
+
+
+@attrs.define(eq=False, slots=False)
+class _Slice:
+    kernel: Kernel
+    codes: Codes
+    bucket_id: bytes
+    until: float
+    rows: int = 0
+    size: int = 0
+    files: dict[FileRef, str] = attrs.field(factory=dict)
+    tables: Counter[str] = attrs.field(factory=Counter)
+
+    def __attrs_post_init__(self) -> None:
+        self._records = self.kernel.storage.records
+        self._repair = self.kernel.background.corruption_repair
+
+    @property
+    def _is_over(self) -> bool:
+        return self.kernel.env.reactor.seconds() >= self.until or len(self.files) >= FILES_MAX
+
+    async def run(self, cursor: ScrubCursor) -> SliceReply:
+        view, stages = self.kernel.cluster.view, FILE_TABLES if self.bucket_id else STAGES
+        if not (0 <= cursor.stage < len(stages) and cursor.chunks >= 0):
+            raise BadRequest("bad_parameter", "The cursor does not belong to this scrub.")
+        if not view.joined:
+            raise NotReady(view.why_not_joined())
+        if self.bucket_id and self.bucket_id not in self._records.buckets.by_id:
+            raise NotReady(f"{view.name} does not know the bucket yet.")
+        while cursor.stage < len(stages) and not self._is_over:
+            verify = self._verify_files if cursor.stage < len(FILE_TABLES) else self._verify_table
+            cursor = await verify(stages[cursor.stage], cursor)
+        return SliceReply(
+            cursor if cursor.stage < len(stages) else None,
+            self.rows,
+            self.size,
+            tuple(self.files.items()),
+            dict(self.tables),
+            not self.kernel.storage.node_state.has_all_data,
+        )
+
+    async def _verify_table(self, table: str, cursor: ScrubCursor) -> ScrubCursor:
+        page = await check_table(self._repair, table, cursor.row[:KEY_BYTES_MAX])
+        self.rows += page.rows
+        self.tables += Counter({table: len(page.corrupt)})
+        if page.corrupt and table == "hints":
+            self.kernel.background.runner.hurry("scrub")  # Its pass finds the keys of such hints.
+        if page.following is None:
+            return ScrubCursor(cursor.stage + 1)
+        return ScrubCursor(cursor.stage, b"", page.following)
+
+    async def _verify_files(self, table: str, cursor: ScrubCursor) -> ScrubCursor:
+        records = self._records
+        buckets = [self.bucket_id] if self.bucket_id else list(records.buckets.by_id)
+        bucket_id = min((each for each in buckets if each >= cursor.bucket_id), default=b"")
+        if bucket_id != cursor.bucket_id or not bucket_id:
+            return ScrubCursor(cursor.stage + (not bucket_id), bucket_id)
+        page = await records.preloader.call(
+            lambda: read_page(records.engine.view(), table, bucket_id, cursor.row, True)
+        )
+        await self._verify_placement([f.file for _, row in page.rows for f in row if f.is_coded])
+        for row, files in page.rows:
+            chunks = [(each.file, digest) for each in files for digest in each.chunks]
+            for at in range(cursor.chunks if row == cursor.row else 0, len(chunks)):
+                if not await self._verify_chunk(*chunks[at]) and table == FRAGMENTS:
+                    self.codes.moving.look_at(bucket_id, row)
+                if self._is_over:
+                    return ScrubCursor(cursor.stage, bucket_id, row, at + 1)
+            self.rows += 1
+            for each in files:
+                if each.is_corrupt:
+                    self._report_row(table, row, each)
+        if page.following is None:
+            return ScrubCursor(cursor.stage, bucket_id + b"\0")
+        return ScrubCursor(cursor.stage, bucket_id, page.following)
+
+    def _report_row(self, table: str, row: bytes, stored: StoredFile) -> None:
+        if table == FRAGMENTS:
+            self.tables[table] += 1
+            self.codes.moving.look_at(stored.file.bucket_id, row)
+        else:
+            self.files[stored.file] = "The record is corrupt."
+            self._repair.record_corrupt(stored.file.bucket_id, stored.file.key)
+
+    async def _verify_chunk(self, file: FileRef, digest: bytes) -> bool:
+        """Read a chunk. Return False if it is damaged."""
+        try:
+            data = await self._records.chunks.read(digest)
+        except StorageFault as error:
+            if not references(self._records.engine.view(), digest) and await self._is_freed(file):
+                return True
+            self._repair.chunk_corrupt(digest, error)
+            self.files.setdefault(file, _describe_fault(error))
+            return False
+        self.size += len(data)
+        self._repair.chunk_intact(digest)
+        return True
+
+    async def _is_freed(self, file: FileRef) -> bool:
+        """Return True if a file was deleted, moved or erasure-coded since its row was read."""
+        reply = await self.kernel.redundancy.locator.answer(InspectFiles((file,)))
+        return not any(shard.damaged for shard in reply.holdings[0].shards)
+
+    async def _verify_placement(self, files: list[FileRef]) -> None:
+        """Find the erasure-coded files that lack whole fragments, which no disk can notice."""
+        locator = self.kernel.redundancy.locator
+        misplaced, _ = await locator.find_misplaced(files, SLICE_S)
+        for location in await locator.locate(misplaced, SLICE_S):
+            if location.state not in ("healthy", "deleted"):
+                self.files[location.file] = "Fragments are missing."
+                self.codes.rebuilding.add((location.file.bucket_id, location.file.key))
+                if not self.kernel.background.inventory.last.findings:
+                    self.kernel.background.inventory.invalidate()
+
+
+def _describe_fault(error: StorageFault) -> str:
+    if isinstance(error, MissingChunks):
+        return "A chunk is missing."
+    return "A chunk is corrupt." if isinstance(error, Corrupt) else str(error)

@@ -1,0 +1,137 @@
+"""Reads which replicas and fragments this disk stores. Any thread may call these functions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.records import fragment_rows, record_rows, row_keys
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard
+
+FILE_TABLES = (*record_rows.TABLES, FRAGMENTS)
+PAGE_ROWS, PAGE_CHUNKS = 256, 4096
+
+
+class StoredFile(NamedTuple):
+    """A content that a row refers to, or a corrupt row."""
+
+    file: FileRef
+    """The key is empty for a corrupt row of a fragment."""
+
+    chunks: Sequence[bytes] = ()
+    """The chunks that this disk should have of it."""
+
+    is_coded: bool = False
+    """True for a record whose content is stored in fragments."""
+
+    @property
+    def is_corrupt(self) -> bool:
+        return not self.file.content
+
+
+class FilePage(NamedTuple):
+    """Consecutive rows of one bucket in one table."""
+
+    rows: list[tuple[bytes, list[StoredFile]]]
+    """The position of each row, with its large or corrupt files."""
+
+    following: bytes | None
+    """The position of the next page, or None at the end."""
+
+
+def read_page(
+    view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
+) -> FilePage:
+    """Return the rows of a bucket from the position `start` on."""
+    rows: list[tuple[bytes, list[StoredFile]]] = []
+    chunks = 0
+    if table == FRAGMENTS:
+        walk = _walk_fragments(view, bucket_id, start)
+    else:
+        walk = _walk_records(view, table, bucket_id, start, checks_bodies)
+    for position, files, count in walk:
+        if len(rows) >= PAGE_ROWS or chunks >= PAGE_CHUNKS:
+            return FilePage(rows, position)
+        rows.append((position, files))
+        chunks += count
+    return FilePage(rows, None)
+
+
+_Rows = Iterator[tuple[bytes, list[StoredFile], int]]
+"""The position of each row, its files, and their length in chunks."""
+
+
+def _walk_records(
+    view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
+) -> _Rows:
+    for key, data in row_keys.walk(view, table, bucket_id, start):
+        kept = record_rows.decode(table, row_keys.row(bucket_id, key), data)
+        if checks_bodies and not kept.is_corrupt:
+            kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
+        large = [version for version in kept.record.versions if version.chunks]
+        files = [StoredFile(FileRef(bucket_id, key))] if kept.is_corrupt else []
+        for version in large:
+            file = FileRef(bucket_id, key, content_id(version.chunks))
+            files.append(StoredFile(file, () if version.coded else version.chunks, version.coded))
+        yield key, files, sum(len(version.chunks) for version in large)
+
+
+def _walk_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
+    for row in fragment_rows.rows_under(view, bucket_id, start):
+        if (fragment := fragment_rows.read_sound_row(view, row)) is None:
+            yield row, [StoredFile(FileRef(bucket_id, b""))], 0
+        else:
+            file = FileRef(bucket_id, fragment.key, fragment_rows.split_row(row)[0])
+            yield row, [StoredFile(file, fragment.own_chunks)], len(fragment.chunks)
+
+
+@attrs.define(eq=False)
+class HoldingsReader:
+    """One look at some files. It checks that chunks exist, and reads none."""
+
+    repair: CorruptionRepair
+    checks_chunks: bool = True
+    absent: list[bytes] = attrs.field(factory=list)
+    """The chunks that it has not found."""
+
+    def is_intact(self, digest: bytes) -> bool:
+        """Return True if a chunk exists, and its last read has not failed."""
+        if digest in self.repair.unreadable:
+            return False
+        if not (exists := self.repair.records.chunks.has(digest)):
+            self.absent.append(digest)
+        return exists
+
+    def read_holding(self, file: FileRef) -> Holding:
+        """Return what this disk stores of a file."""
+        view = self.repair.records.engine.view()
+        if not file.content:
+            return _read_record(view, file)
+        rows = (record_rows.look(view, t, file.bucket_id, file.key) for t in record_rows.TABLES)
+        stored = (version for row in rows for version in row.record.versions)
+        versions = [v for v in stored if v.chunks and content_id(v.chunks) == file.content]
+        fragments = [Fragment(file.key, v.chunks, 1, 0) for v in versions if not v.coded][:1]
+        prefix = fragment_rows.prefix_of(file.bucket_id, file.key, file.content)
+        for row in list(fragment_rows.rows_under(view, prefix)):
+            fragments += filter(None, [fragment_rows.read_sound_row(view, row)])
+        shards, is_uncertain = [], False
+        for fragment in fragments:
+            own = fragment.own_chunks if self.checks_chunks else ()
+            damaged = tuple(at for at, digest in enumerate(own) if not self.is_intact(digest))
+            is_uncertain |= any(self.repair.unreadable.get(own[at]) == "error" for at in damaged)
+            shards.append(Shard(fragment.k, fragment.index, len(fragment.data_chunks), damaged))
+        return Holding(tuple(shards), bool(versions), any(v.coded for v in versions), is_uncertain)
+
+
+def _read_record(view: View, file: FileRef) -> Holding:
+    rows = [record_rows.look_whole(view, t, file.bucket_id, file.key) for t in record_rows.TABLES]
+    rows = [row for row in rows if row.is_corrupt or row.record.has_history()]
+    shards = tuple(Shard(1, 0, 1, (0,) if row.is_corrupt else ()) for row in rows)
+    contents = (content_id(v.chunks) for row in rows for v in row.record.versions if v.chunks)
+    return Holding(shards, is_live=bool(rows), contents=tuple(contents))

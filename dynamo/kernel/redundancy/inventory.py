@@ -1,0 +1,249 @@
+"""The inventory: finds the files of this member that are not stored as planned.
+
+A pass has two parts, and skips each one unless it is needed:
+
+1. After a start, or after a chunk has vanished, compare the chunk files with the references.
+2. Locate the files with damage on this disk, and the erasure-coded files that this member owns.
+
+The inventory only reads. It depends on no repair task, so it stays true while they are paused or
+stuck. Nothing of it is stored: a member is unverified until its first pass has ended.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import product
+from math import inf
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import MissingChunks, StorageFault
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.redundancy.holdings import FILE_TABLES, HoldingsReader, read_page
+from dynamo.kernel.redundancy.locator import Locator, list_members
+from dynamo.kernel.redundancy.rules.shards import Location
+from dynamo.kernel.storage.disk.engine import after_prefix
+from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.wire.redundancy_messages import (
+    FileRef,
+    InspectFiles,
+    LostFiles,
+    PlacementFinding,
+)
+
+FINDINGS_MAX = 10_000
+"""With more findings, the member counts as unverified."""
+
+EXAMPLES_MAX = 3
+
+PROMPT_S = 1.0
+"""A report waits for a pass that takes at most so many seconds."""
+
+REST_FACTOR = 3
+"""A longer pass is repeated for a report only after so many times its duration."""
+
+
+@attrs.define(eq=False)
+class InventoryPass:
+    """The progress and the result of one pass."""
+
+    began: float = -inf
+    duration_s: float = 0.0
+    disk: object = None
+    placement: object = None
+    damage: int = 0
+    """The state that it covers: `_disk`, `_placement` and `CorruptionRepair.found`."""
+
+    folder: int = 256
+    """The first byte of the chunks that are compared next."""
+
+    has_absent: bool = False
+    has_damage: bool = False
+    ranges: list[tuple[bytes, str, bytes]] | None = None
+    """The bucket id, table and position of the rows that are left. None during the first part."""
+
+    inspected: dict[str, str] = attrs.field(factory=dict)
+    findings: dict[PlacementFinding, None] = attrs.field(factory=dict)
+    lost: dict[bytes, LostFiles] = attrs.field(factory=dict)
+
+
+@attrs.define(eq=False, slots=False)
+class Inventory(Task):
+    """The background task that keeps `last` up to date."""
+
+    name = "inventory"
+    idle_s, busy_s = 5.0, 0.0
+    wakes_on = ("member_up", "ring")
+
+    locator: Locator
+    node_state: NodeState
+    last: InventoryPass = attrs.field(factory=InventoryPass)
+    """The last complete pass."""
+
+    _running: InventoryPass | None = None
+    _is_wanted: bool = False
+    _invalidations: int = 0
+    _waiters: list[Deferred[None]] = attrs.field(factory=list)
+
+    def __attrs_post_init__(self) -> None:
+        self._repair, self._view = self.locator.repair, self.locator.view
+        self._records, self._clock = self._repair.records, self._repair.clock
+
+    def why_unverified(self) -> str:
+        """Return why `last` does not describe this disk, as a predicate, or ""."""
+        if self.last.disk != self._disk():
+            return "has not checked its chunk files yet"
+        if self._repair.has_damage and self.last.damage != self._repair.found:
+            return "has found damage, and has not identified the affected files yet"
+        return ""
+
+    @property
+    def covers_placement(self) -> bool:
+        """True if `last` was made under the present ring and schemes."""
+        return self.last.placement == self._placement()
+
+    def invalidate(self) -> None:
+        """Distrust `last`, because a running member has lost fragments of unknown files."""
+        self._invalidations += 1
+        self.wake()
+
+    def member_appeared(self, name: str) -> None:
+        self._is_wanted = True
+
+    def hurry(self) -> None:
+        self._is_wanted = True
+
+    async def refresh(self, is_outdated: bool) -> None:
+        """Repeat the pass if its result may have changed, and wait for it if that is quick."""
+        last, now = self.last, self._clock.seconds()
+        is_rested = now >= last.began + (1 + REST_FACTOR) * last.duration_s
+        may_repeat = last.duration_s < PROMPT_S or is_rested
+        if self._running is None and (is_outdated or (last.findings and may_repeat)):
+            self._is_wanted = True
+        if self._is_due() if self._running is None else now < self._running.began + PROMPT_S:
+            self.wake()
+            waiter = Deferred[None](self._waiters.remove)
+            self._waiters.append(waiter)
+            await waiter.addTimeout(PROMPT_S, self._clock, lambda *_: None)
+
+    def is_restoring(self) -> bool:
+        return self._running is not None  # Operators wait for it before they replace a disk.
+
+    async def step(self) -> bool:
+        if self._running is None:
+            if not self._is_due():
+                while self._waiters:
+                    self._waiters.pop().callback(None)
+                return False
+            self._running, self._is_wanted = self._begin(), False
+        running = self._running
+        if running.folder < 256:
+            await self._compare_folder(running)
+        elif running.ranges is None or running.placement != self._placement():
+            await self._plan_walk(running)
+        elif running.ranges:
+            await self._walk(running, running.ranges)
+        else:
+            running.duration_s = self._clock.seconds() - running.began
+            self.last, self._running = running, None
+        return True
+
+    def _is_due(self) -> bool:
+        return self._is_wanted or bool(self.why_unverified()) or not self.covers_placement
+
+    def _disk(self) -> object:
+        """Return a value that changes if chunk files may have vanished."""
+        return self._repair.vanished, self._records.chunks.is_doubted
+
+    def _placement(self) -> object:
+        """Return a value that changes if this member may own other files, or they may move."""
+        view, coded = self._view, self.locator.coded
+        owned = view.layout.order, view.ring.version, self.node_state.has_all_data
+        spreading = tuple(self._records.buckets.spreading)
+        return owned, spreading, coded.revision, coded.schemes(), self._invalidations
+
+    def _begin(self) -> InventoryPass:
+        is_compared = self.last.disk == self._disk() and not self.last.has_absent
+        return InventoryPass(
+            self._clock.seconds(), disk=self._disk(), folder=256 if is_compared else 0
+        )
+
+    async def _compare_folder(self, running: InventoryPass) -> None:
+        """Queue the absent chunks of the next folder that should have any."""
+        records = self._records
+        wanted = await records.preloader.call(partial(self._read_references, running.folder))
+        if not wanted:
+            running.folder = 256
+            return
+        try:
+            found = set(await records.chunks.names(wanted[0][0]))
+        except StorageFault:
+            found = set()  # The repair reads each chunk, and tells an error from absence.
+        if unlisted := [digest for digest in wanted if digest not in found]:
+            absent = await records.preloader.call(partial(records.missing_chunks, unlisted))
+            for digest in absent:
+                running.has_absent |= self._repair.queue_chunk(digest, MissingChunks((digest,)))
+        running.folder = wanted[0][0] + 1
+
+    def _read_references(self, folder: int) -> list[bytes]:
+        view = self._records.engine.view()
+        first = next(view.keys("refs", bytes([folder])), b"")[:1]
+        return [row for row, _ in view.scan("refs", first, after_prefix(first))] if first else []
+
+    async def _plan_walk(self, running: InventoryPass) -> None:
+        running.placement, running.damage = self._placement(), self._repair.found
+        running.has_damage = running.has_absent or self._repair.has_damage
+        running.findings, running.lost, running.ranges = {}, {}, None
+        if running.has_damage:
+            ranges = list(product(sorted(self._records.buckets.by_id), FILE_TABLES, [b""]))
+        else:
+            ranges = list(product(sorted(self.locator.coded.schemes()), [RECORDS], [b""]))
+        names = list_members(self._view) if ranges else []
+        replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()))
+        running.inspected = {name: reply.boot for name, reply in sorted(replies.items())}
+        running.ranges = ranges
+
+    async def _walk(self, running: InventoryPass, ranges: list[tuple[bytes, str, bytes]]) -> None:
+        bucket_id, table, start = ranges[-1]
+        read = partial(self._read_suspects, running.has_damage, table, bucket_id, start)
+        damaged, coded, following = await self._records.preloader.call(read)
+        misplaced, silent = await self.locator.find_misplaced(coded)
+        for location in await self.locator.locate(list(dict.fromkeys(damaged + misplaced))):
+            silent |= running.inspected.keys() - location.holdings.keys()
+            self._note(running, location, table)
+        running.inspected = {n: boot for n, boot in running.inspected.items() if n not in silent}
+        ranges[-1:] = [] if following is None else [(bucket_id, table, following)]
+
+    def _read_suspects(
+        self, has_damage: bool, table: str, bucket_id: bytes, start: bytes
+    ) -> tuple[list[FileRef], list[FileRef], bytes | None]:
+        """Return the damaged and the erasure-coded files of a page, and the next position."""
+        view, is_intact = self._records.engine.view(), HoldingsReader(self._repair).is_intact
+        page = read_page(view, table, bucket_id, start, self._repair.has_corrupt_records)
+        files = [each for _, row in page.rows for each in row if each.file.key]
+        damaged = [
+            each.file
+            for each in files
+            if each.is_corrupt or (has_damage and not all(map(is_intact, each.chunks)))
+        ]
+        return damaged, [each.file for each in files if each.is_coded], page.following
+
+    def _note(self, running: InventoryPass, location: Location, table: str) -> None:
+        if not any(holding.is_live for holding in location.holdings.values()):
+            return
+        bucket_id, key = location.file.bucket_id, location.file.key
+        partition = self._view.ring.partition(bucket_id, key)
+        for sets in location.spreads()[: FINDINGS_MAX - len(running.findings)]:
+            finding = PlacementFinding(
+                partition, bucket_id, location.is_coded, location.target, sets
+            )
+            running.findings[finding] = None
+        if location.state == "lost":
+            known = running.lost.get(bucket_id, LostFiles(bucket_id, 0, ()))
+            # A file may be met in several tables. The count is a lower bound.
+            examples = tuple(dict.fromkeys((*known.examples, key)))[:EXAMPLES_MAX]
+            running.lost[bucket_id] = LostFiles(
+                bucket_id, known.count + (table == RECORDS), examples
+            )

@@ -1,0 +1,122 @@
+"""Asks the members which replicas and fragments they store of some files, and answers them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import attrs
+
+from dynamo.errors import MissingChunks
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.redundancy.holdings import HoldingsReader
+from dynamo.kernel.redundancy.rules.shards import Location, Scheme
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, InspectFiles
+
+ANSWER_S = 10.0
+
+
+class CodedBuckets:
+    """The seam for erasure coding. This class gives the answers of a node without it."""
+
+    revision: int = 0
+    """Rises whenever the settings of an erasure-coded bucket change."""
+
+    def schemes(self) -> Mapping[bytes, Scheme]:
+        """Return the scheme of each bucket that may have erasure-coded files, by bucket id."""
+        return {}
+
+
+def list_members(view: ClusterView) -> list[str]:
+    """Return the members of both rings."""
+    rings = filter(None, (view.ring, view.second_ring))
+    return sorted({member.name for ring in rings for member in ring.members})
+
+
+@attrs.define(eq=False)
+class Locator:
+    """Both ends of `InspectFiles`. `boot` is the id of this process."""
+
+    view: ClusterView
+    repair: CorruptionRepair
+    boot: str
+    coded: CodedBuckets = attrs.field(factory=CodedBuckets)
+
+    async def answer(self, op: InspectFiles) -> HoldingsReply:
+        """Return this member's holdings, and queue the chunks that are absent for repair."""
+        if not op.files:
+            return HoldingsReply(self.boot, ())
+        reader = HoldingsReader(self.repair, op.checks_chunks)
+        holdings = await self.repair.records.preloader.call(
+            lambda: tuple(map(reader.read_holding, op.files))
+        )
+        for digest in reader.absent:
+            self.repair.chunk_corrupt(digest, MissingChunks((digest,)))
+        return HoldingsReply(self.boot, holdings)
+
+    async def ask(
+        self, requests: Mapping[str, InspectFiles], seconds: float = ANSWER_S
+    ) -> dict[str, HoldingsReply]:
+        """Send each running member its request, and return the replies that arrive in time."""
+        poll = Poll[str, PeerReply](self.repair.clock)
+        for name in filter(self.view.is_healthy, requests):
+            poll.ask(name, self.view.replica(name).call(requests[name]))
+        await poll.wait(seconds)
+        replies = {n: r for n, r in poll.answers.items() if isinstance(r, HoldingsReply)}
+        return {n: r for n, r in replies.items() if len(r.holdings) == len(requests[n].files)}
+
+    async def find_misplaced(
+        self, files: Sequence[FileRef], seconds: float = ANSWER_S
+    ) -> tuple[list[FileRef], set[str]]:
+        """Return the erasure-coded files for which a planned holder has no row, and the holders
+        that did not answer."""
+        schemes, asked = self.coded.schemes(), dict[str, list[FileRef]]()
+        for file in dict.fromkeys(files):
+            if (scheme := schemes.get(file.bucket_id)) is not None:
+                for name in scheme.holders(scheme.ring.partition(file.bucket_id, file.key)):
+                    asked.setdefault(name, []).append(file)
+        requests = {name: InspectFiles(tuple(some), False) for name, some in asked.items()}
+        replies = await self.ask(requests, seconds)
+        misplaced, seen = set[FileRef](), set[tuple[FileRef, int]]()
+        for name, reply in replies.items():
+            for file, holding in zip(asked[name], reply.holdings, strict=True):
+                k = schemes[file.bucket_id].k
+                held = {(file, shard.index) for shard in holding.shards if shard.k == k}
+                if not held or (k > 1 and held & seen):
+                    misplaced.add(file)
+                seen |= held
+        return [file for file in files if file in misplaced], asked.keys() - replies.keys()
+
+    async def locate(self, files: Sequence[FileRef], seconds: float = ANSWER_S) -> list[Location]:
+        """Return the holdings of these files on all members."""
+        found = await self._locate(files, seconds)
+        # Members answer at different moments, between which a file may move or be deleted.
+        lost = [file for file, location in found.items() if location.state == "lost"]
+        found |= await self._locate(lost, seconds)
+        return [found[file] for file in files]
+
+    async def locate_key(self, bucket_id: bytes, key: bytes, seconds: float) -> list[Location]:
+        """Return the locations of a key's record and of its large contents."""
+        (record,) = await self.locate([FileRef(bucket_id, key)], seconds)
+        contents = {each for holding in record.holdings.values() for each in holding.contents}
+        files = [FileRef(bucket_id, key, content) for content in sorted(contents)]
+        return [record, *await self.locate(files, seconds)]
+
+    async def _locate(self, files: Sequence[FileRef], seconds: float) -> dict[FileRef, Location]:
+        if not files:
+            return {}
+        view, names = self.view, list_members(self.view)
+        replies = await self.ask(dict.fromkeys(names, InspectFiles(tuple(files))), seconds)
+        is_complete = all(name in replies or is_given_up(view, name) for name in names)
+        schemes, buckets, found = self.coded.schemes(), self.repair.records.buckets, {}
+        for at, file in enumerate(files):
+            holdings = {name: reply.holdings[at] for name, reply in replies.items()}
+            copies = min(buckets.copies_of(file.bucket_id, view.ring.copies), len(view.ring.hosts))
+            location = Location(file, holdings, copies - 1, is_complete)
+            if location.is_coded and (scheme := schemes.get(file.bucket_id)):
+                location = attrs.evolve(location, target=scheme.width - scheme.k)
+            found[file] = location
+        return found

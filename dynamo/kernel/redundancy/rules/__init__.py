@@ -1,0 +1,1 @@
+"""The rules for the redundancy of files (`shards`) and of partitions (`survey`)."""

@@ -1,0 +1,122 @@
+"""The number of host failures that a file survives, given the shards that members store."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Mapping
+from itertools import accumulate, product
+from typing import Literal
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard, ShardSet
+
+FileState = Literal["healthy", "degraded", "unavailable", "lost", "deleted"]
+"""A file is `lost` only if every member has answered, and no read error hides a chunk."""
+
+
+@attrs.frozen
+class Scheme:
+    """The planned placement of a bucket's erasure-coded files."""
+
+    ring: Ring
+    k: int
+    width: int
+    """The number of fragments, k + m."""
+
+    copies: int
+    """The replication factor of the records."""
+
+    def holders(self, partition: int) -> tuple[str, ...]:
+        """Return the members that should store a fragment of each file in a partition."""
+        return self.ring.owners(partition, self.width)
+
+
+@attrs.frozen
+class Location:
+    """The holdings of one file on the members that have answered."""
+
+    file: FileRef
+    holdings: Mapping[str, Holding]
+    target: int
+    """The number of host failures that the file should survive."""
+
+    is_complete: bool
+    """True if every member has answered."""
+
+    @property
+    def is_coded(self) -> bool:
+        return any(holding.is_coded for holding in self.holdings.values())
+
+    @property
+    def spare(self) -> int:
+        """The number of further hosts that may fail. Negative if the file cannot be read."""
+        return min(count_spare(sets, self.holdings) for sets in self.spreads())
+
+    @property
+    def damaged_members(self) -> list[str]:
+        """The members with a damaged shard."""
+        return sorted(n for n, h in self.holdings.items() if any(s.damaged for s in h.shards))
+
+    @property
+    def state(self) -> FileState:
+        if self.is_complete and not any(holding.is_live for holding in self.holdings.values()):
+            return "deleted"
+        if (spare := self.spare) >= 0:
+            return "healthy" if spare >= self.target else "degraded"
+        is_uncertain = any(holding.is_uncertain for holding in self.holdings.values())
+        return "lost" if self.is_complete and not is_uncertain else "unavailable"
+
+    def spreads(self) -> list[tuple[ShardSet, ...]]:
+        """Return the sources of each chunk, one set for each k. Equal results appear once.
+
+        Damage counts per stripe: three damaged replicas may still yield the whole file.
+        """
+        by_k: dict[int, list[tuple[str, Shard, frozenset[int]]]] = {}
+        for name, holding in sorted(self.holdings.items()):
+            for shard in holding.shards:
+                by_k.setdefault(shard.k, []).append((name, shard, frozenset(shard.damaged)))
+        chunks = _distinct_chunks(s for holding in self.holdings.values() for s in holding.shards)
+        found = (tuple(_sources(by_k[k], chunk) for k in sorted(by_k)) for chunk in chunks)
+        return list(dict.fromkeys(found))
+
+
+def count_spare(sets: Iterable[ShardSet], usable: Container[str]) -> int:
+    """Return how many hosts of the `usable` members may fail. Negative if too few are left."""
+    return max((_spare_of(each, usable) for each in sets), default=-1)
+
+
+def _spare_of(shards: ShardSet, usable: Container[str]) -> int:
+    held = [(index, host_of(name)) for index, name in shards.holders if name in usable]
+    if shards.needed == 1:
+        return len({host for _, host in held}) - 1
+    # While fragments move, a host may have several. Count each index once, on a host with few.
+    hosts: dict[int, list[str]] = {}
+    for index, host in held:
+        hosts.setdefault(index, []).append(host)
+    load = Counter[str]()
+    for candidates in sorted(hosts.values(), key=len):
+        load[min(candidates, key=load.__getitem__)] += 1
+    surplus = len(hosts) - shards.needed
+    lost = accumulate(sorted(load.values(), reverse=True))
+    return surplus if surplus < 0 else sum(count <= surplus for count in lost)
+
+
+def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
+    """Yield the chunks whose sources may be fewer than those of the chunk before them."""
+    starts = {0}
+    for shard in shards:
+        starts.add((shard.data_chunks - 1) // shard.k * shard.k)
+        starts.update((stripe + step) * shard.k for stripe, step in product(shard.damaged, (0, 1)))
+    yield from sorted(starts)
+
+
+def _sources(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> ShardSet:
+    """Return the shards of one k that are intact in the stripe of a chunk."""
+    k, count = shards[0][1].k, shards[0][1].data_chunks
+    stripe = min(chunk, count - 1) // k
+    needed = min(count - stripe * k, k)  # The last stripe may be short.
+    intact = ((shard.index, name) for name, shard, damaged in shards if stripe not in damaged)
+    return ShardSet(needed, tuple(each for each in intact if not needed <= each[0] < k))

@@ -1,0 +1,264 @@
+"""The state of each partition, from the reports of the members, and the guard against loss.
+
+Each kind of data in a partition gets two bounds for the host failures that it survives. The lower
+bound counts only verified shards, and the upper bound all that are not known to be missing.
+"Healthy" and the guard rely on the lower bound, "degraded" and "unavailable" on the upper one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Literal, NamedTuple
+
+import attrs
+
+from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.redundancy.rules.shards import Scheme, count_spare
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
+from dynamo.text.phrases import spoken_names
+
+State = Literal["healthy", "unknown", "degraded", "unavailable"]
+STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
+"""From the best to the worst."""
+
+
+class Grade(NamedTuple):
+    """The redundancy of some data."""
+
+    state: State
+    spare: int
+    """The host failures that it is verified to survive. Negative if it may be unreadable."""
+
+
+def worst(grades: Iterable[Grade]) -> Grade:
+    """Return the grade of several kinds of data together."""
+    states, spares = zip(*grades, strict=True)
+    return Grade(max(states, key=STATES.index), min(spares))
+
+
+def _grade(lower: int, upper: int, target: int) -> Grade:
+    if upper < target:
+        return Grade("unavailable" if upper < 0 else "degraded", lower)
+    return Grade("healthy" if lower >= target else "unknown", lower)
+
+
+@attrs.frozen(slots=False, kw_only=True)
+class Survey:
+    """The reports of all members at one moment."""
+
+    ring: Ring
+    copy_counts: Collection[int]
+    """The replication factors in use."""
+
+    reports: Mapping[str, MemberReport]
+    schemes: Mapping[bytes, Scheme] = {}
+    bucket_names: Mapping[bytes, str] = {}
+    down: frozenset[str] = frozenset()
+    silent: frozenset[str] = frozenset()
+    """The members that seem to be up, and have not answered."""
+
+    older: Mapping[str, bool] = {}
+    """The running members whose release cannot report. True if one is not refilling its disk."""
+
+    read_quorum: int = 1
+    """The owners that must be up for a read with the default options."""
+
+    @cached_property
+    def partitions(self) -> list[Grade]:
+        """The grade of each partition."""
+        if not self.ring.members:
+            return [Grade("unknown", -1)] * self.ring.partitions
+        if self._is_uniform:
+            return [worst(self._grade_planned(0))] * self.ring.partitions
+        grades = [worst(self._grade_planned(at)) for at in range(self.ring.partitions)]
+        for finding, grade in self.findings:
+            grades[finding.partition] = worst((grades[finding.partition], grade))
+        return grades
+
+    @cached_property
+    def counts(self) -> dict[State, int]:
+        """The number of partitions in each state."""
+        found = Counter(grade.state for grade in self.partitions)
+        return {state: found[state] for state in STATES}
+
+    @cached_property
+    def grade(self) -> Grade:
+        """The grade of the whole cluster."""
+        return worst(set(self.partitions))
+
+    @cached_property
+    def findings(self) -> list[tuple[PlacementFinding, Grade]]:
+        """The data that is not stored as planned."""
+        return list(self._grade_findings(frozenset()))
+
+    @cached_property
+    def coded_buckets(self) -> dict[bytes, Grade]:
+        """The grade of the erasure-coded files in each bucket."""
+        sampled = range(1 if self._is_uniform else self.ring.partitions)
+        planned = {s: worst(self._grade_fragments(s, at) for at in sampled) for s in self._schemes}
+        grades = {bucket_id: planned[scheme] for bucket_id, scheme in self.schemes.items()}
+        for finding, grade in self.findings:
+            if finding.is_coded and finding.bucket_id in grades:
+                grades[finding.bucket_id] = worst((grades[finding.bucket_id], grade))
+        return grades
+
+    @cached_property
+    def unverified(self) -> dict[str, str]:
+        """The running members that cannot vouch for their disks, each with a predicate."""
+        found = dict.fromkeys(sorted(self.silent), "did not answer in time")
+        for name, report in sorted(self.reports.items()):
+            if report.unverified or report.ring != self.ring.version:
+                found[name] = report.unverified or "uses another version of the ring"
+        return found
+
+    @cached_property
+    def outdated(self) -> list[str]:
+        """The members whose inventory does not cover all members that have answered."""
+        boots = {name: report.boot for name, report in self.reports.items()}.items()
+        return [
+            name
+            for name, report in sorted(self.reports.items())
+            if (self.schemes or report.findings) and not boots <= report.inspected.items()
+        ]
+
+    def describe_loss(self, members: Iterable[str], *, is_strict: bool = False) -> str:
+        """Return what may be lost if these members are given up, or "" if nothing is.
+
+        Two owners may be the only ones that acknowledged a write. With `is_strict` that counts as a
+        possible loss. Otherwise it counts only if the remaining owners may have missed writes.
+        """
+        gone = frozenset(members)
+        losses = self._replica_loss(gone, is_strict), self._shard_loss(gone)
+        return " ".join(filter(None, losses))
+
+    # Grades.
+
+    @cached_property
+    def _schemes(self) -> list[Scheme]:
+        return list(dict.fromkeys(self.schemes.values()))
+
+    @cached_property
+    def _is_uniform(self) -> bool:
+        """True if no member has anything to report, so that one partition stands for all."""
+        reports = self.reports.values()
+        has_gaps = any(r.is_failing or r.incomplete or r.hints or r.findings for r in reports)
+        return not (has_gaps or self.down or self.older or self.unverified or self.outdated)
+
+    @cached_property
+    def _verified(self) -> set[str]:
+        return self.reports.keys() - self.unverified.keys() - self._failing
+
+    @cached_property
+    def _failing(self) -> set[str]:
+        return {name for name, report in self.reports.items() if report.is_failing}
+
+    @cached_property
+    def _vouched(self) -> dict[str, set[str]]:
+        """For each member, the verified members that have not restarted since its inventory."""
+        return {
+            name: {n for n in self._verified if report.inspected.get(n) == self.reports[n].boot}
+            for name, report in self.reports.items()
+        }
+
+    @cached_property
+    def _incomplete(self) -> set[tuple[str, int, int]]:
+        gaps = ((n, *each) for n, r in self.reports.items() for each in r.incomplete.items())
+        return {(name, copies, at) for name, copies, partitions in gaps for at in partitions}
+
+    @cached_property
+    def _hinted(self) -> set[tuple[str, int | None]]:
+        hints = (each for report in self.reports.values() for each in report.hints.items())
+        return {(name, at) for name, partitions in hints for at in partitions or (None,)}
+
+    def _filling(self, owners: Iterable[str], copies: int, at: int) -> set[str]:
+        return {
+            n for n in owners if (n, copies, at) in self._incomplete or not self.older.get(n, True)
+        }
+
+    def _grade_planned(self, at: int) -> Iterator[Grade]:
+        yield from (self._grade_replicas(copies, at) for copies in self.copy_counts)
+        yield from (self._grade_fragments(scheme, at) for scheme in self._schemes)
+
+    def _grade_replicas(self, copies: int, at: int) -> Grade:
+        owners = self.ring.owners(at, copies)
+        up = set(owners) - self.down
+        filled = up - self._filling(up, copies, at)
+        whole = {n for n in filled - self._failing if self._hinted.isdisjoint(((n, at), (n, None)))}
+        lower = len(whole & self._verified) - 1
+        if len(up) < min(self.read_quorum, len(owners)) or (len(up) < len(owners) and not filled):
+            return Grade("unavailable", lower)
+        if len(whole) < len(owners):  # Owners that lack different keys still have all together.
+            return Grade("degraded", lower)
+        return Grade("healthy" if whole <= self._verified else "unknown", lower)
+
+    def _grade_fragments(self, scheme: Scheme, at: int) -> Grade:
+        up = set(scheme.holders(at)) - self.down
+        lower = len(self._confirmed_holders(scheme, at)) - scheme.k
+        return _grade(lower, len(up) - scheme.k, scheme.width - scheme.k)
+
+    def _confirmed_holders(self, scheme: Scheme, at: int) -> set[str]:
+        """Return the planned holders that the running owners of a partition have inspected."""
+        owners = {name for name in self.ring.owners(at, scheme.copies) if name in self.reports}
+        if not owners - self._filling(owners, scheme.copies, at):
+            return set()  # Nobody knows all files.
+        return set(scheme.holders(at)).intersection(*(self._vouched[name] for name in owners))
+
+    def _grade_findings(self, gone: frozenset[str]) -> Iterator[tuple[PlacementFinding, Grade]]:
+        up = {*self.reports, *self.silent, *self.older}
+        for name, report in sorted(self.reports.items()):
+            vouched, has_seen_all = self._vouched[name] - gone, up <= report.inspected.keys()
+            for finding in report.findings:
+                if finding.bucket_id in self.bucket_names:
+                    lower, upper = (count_spare(finding.sets, each) for each in (vouched, up))
+                    if upper < 0 and not has_seen_all:
+                        yield finding, Grade("degraded", lower)
+                    else:
+                        yield finding, _grade(lower, upper, finding.target)
+
+    # The guard.
+
+    def _replica_loss(self, gone: frozenset[str], is_strict: bool) -> str:
+        ring, lacking = self.ring, set[str]()
+        usable = (self._verified | self.older.keys()) - gone
+        awaits = {name: report.awaits for name, report in self.reports.items()}
+        for copies in sorted(self.copy_counts):
+            groups = ((at, set(ring.owners(at, copies))) for at in range(ring.partitions))
+            shared = [(at, owners) for at, owners in groups if owners & gone]
+            if sole := sum(owners <= gone for _, owners in shared):
+                which = (
+                    "all files" if len(ring.hosts) == 1 else f"the files in buckets with n={copies}"
+                )
+                percent = max(round(100 * sole / ring.partitions), 1)
+                return f"It has the only copy of about {percent} % of {which}."
+            for at, owners in shared:
+                left = (owners & usable) - self._filling(owners, copies, at)
+                missing = owners - left
+                may_lag = all(missing.intersection(awaits.get(name, ())) for name in left)
+                if len(missing) > 1 and (is_strict or may_lag):
+                    lacking |= missing - gone
+        if not lacking:
+            return ""
+        return (
+            "It may have the last copy of some files, because their replicas on "
+            f"{spoken_names(map(spoken_member, lacking))} are down, incomplete or not verified."
+        )
+
+    def _shard_loss(self, gone: frozenset[str]) -> str:
+        endangered = {
+            scheme
+            for scheme in self._schemes
+            for at in range(self.ring.partitions)
+            if len(self._confirmed_holders(scheme, at) - gone) < scheme.k
+        }
+        ids = {bucket_id for bucket_id, scheme in self.schemes.items() if scheme in endangered}
+        ids |= {each.bucket_id for each, grade in self._grade_findings(gone) if grade.spare < 0}
+        if not ids:
+            return ""
+        return (
+            f"Files in {spoken_names(repr(self.bucket_names[each]) for each in ids)} may be lost "
+            "with it, because too many of their other fragments or replicas are down, missing or "
+            "not verified."
+        )

@@ -1,0 +1,145 @@
+"""This member's report on its data, and the survey that gathers the reports of all members."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
+from dynamo.kernel.redundancy.locator import list_members
+from dynamo.kernel.redundancy.rules.survey import Survey
+from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
+
+ANSWER_S = 2.5
+"""Seconds that a member has for its report."""
+
+HINTS_READ = 64
+"""With more hints for a member, it counts as behind in all its partitions."""
+
+
+@attrs.define(eq=False, slots=False)
+class Redundancy:
+    """The redundancy of the cluster, as one member can establish it."""
+
+    view: Membership
+    inventory: Inventory
+    dependencies: ReadDependencies
+    disk: DiskHealth
+
+    def __attrs_post_init__(self) -> None:
+        self.locator = self.inventory.locator
+        self._records, self._clock = self.locator.repair.records, self.locator.repair.clock
+
+    def handlers(self) -> dict[type[PeerRequest], Handler]:
+        return {
+            InspectFiles: lambda op: Deferred.fromCoroutine(self.locator.answer(op)),
+            ReadRedundancy: lambda op: Deferred.fromCoroutine(self._report(op)),
+        }
+
+    async def survey(self) -> Survey:
+        """Ask all running members for their reports. This takes at most twice `ANSWER_S`."""
+        reports = await self._ask(list_members(self.view), ReadRedundancy())
+        if outdated := self.assess(reports).outdated:
+            reports |= await self._ask(outdated, ReadRedundancy(is_outdated=True))
+        return self.assess(reports)
+
+    def assess(self, reports: dict[str, MemberReport]) -> Survey:
+        """Return the survey of these reports, with the present ring and liveness."""
+        view, buckets, names = self.view, self._records.buckets, list_members(self.view)
+        up = set(filter(view.is_healthy, names))
+        mute = up - reports.keys()
+        older = {n for n in mute - {view.name} if view.protocol.version_of(n) < REDUNDANCY_REPORTS}
+        return Survey(
+            ring=view.ring,
+            copy_counts=sorted(buckets.copy_counts(view.ring.copies)),
+            reports={name: report for name, report in reports.items() if name in up},
+            schemes=self.locator.coded.schemes(),
+            bucket_names={bucket_id: bucket.name for bucket_id, bucket in buckets.by_id.items()},
+            down=frozenset(names) - up,
+            silent=frozenset(mute - older),
+            older={m.name: not m.refill for m in view.members() if m.name in older}
+            if older
+            else {},
+            read_quorum=self._read_quorum(len(hosts_of(filter(view.ring.has_member, up)))),
+        )
+
+    def _read_quorum(self, hosts_up: int) -> int:
+        defaults = self.locator.repair.defaults
+        n = min(defaults.n, len(self.view.ring.hosts))
+        reads = majority(n) if defaults.r == "quorum" else min(defaults.r, n)
+        # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough are up.
+        return reads if defaults.quorum == "strict" or hosts_up < reads else 1
+
+    async def _ask(self, names: Iterable[str], op: ReadRedundancy) -> dict[str, MemberReport]:
+        poll = Poll[str, PeerReply](self._clock)
+        for name in filter(self.view.is_healthy, names):
+            poll.ask(name, self.view.replica(name).call(op))
+        await poll.wait(ANSWER_S)
+        return {n: reply for n, reply in poll.answers.items() if isinstance(reply, MemberReport)}
+
+    async def _report(self, op: ReadRedundancy) -> MemberReport:
+        view, inventory, records = self.view, self.inventory, self._records
+        if not view.joined:
+            return MemberReport(self.locator.boot, "", "has not joined the cluster yet")
+        await inventory.refresh(op.is_outdated)
+        targets = dict.fromkeys(filter(view.is_healthy, sorted(records.hints.counts)))
+        hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
+        last, unverified = inventory.last, inventory.why_unverified()
+        if is_cut_short := len(last.findings) >= FINDINGS_MAX:
+            unverified = "has too many degraded or moving files to report them all"
+        return MemberReport(
+            boot=self.locator.boot,
+            ring=view.ring.version,
+            unverified=unverified,
+            is_failing=bool(self.disk.failing),
+            incomplete=self._list_incomplete(),
+            hints=hints,
+            awaits=tuple(filter(self._may_hold_hints, list_members(view))),
+            inspected=last.inspected if inventory.covers_placement and not is_cut_short else {},
+            findings=tuple(last.findings),
+            lost=tuple(last.lost.values()),
+        )
+
+    def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
+        records, ring, found = self._records, self.view.ring, {}
+        for target in targets:
+            if rows := records.hints.batch(records.engine.view(), target, b"", HINTS_READ):
+                partitions = {ring.partition(hint.bucket_id, hint.key) for _, hint in rows}
+                found[target] = tuple(sorted(partitions)) if len(rows) < HINTS_READ else ()
+        return found
+
+    def _may_hold_hints(self, name: str) -> bool:
+        """Return True for a member that is down, unless it last had no hints for this one."""
+        if self.view.is_healthy(name):
+            return False
+        peer = self.view.peers.by_name.get(name)
+        return peer is None or peer.info is None or bool(peer.info.hints.get(self.view.name))
+
+    def _list_incomplete(self) -> dict[int, tuple[int, ...]]:
+        ring, buckets = self.view.ring, self._records.buckets
+        if self.dependencies.node_state.has_all_data and not buckets.spreading:
+            return {}
+        found = {
+            copies: tuple(at for at in range(ring.partitions) if self._is_filling(at, copies))
+            for copies in sorted(buckets.copy_counts(ring.copies))
+        }
+        return {copies: partitions for copies, partitions in found.items() if partitions}
+
+    def _is_filling(self, partition: int, copies: int) -> bool:
+        known, owners = self.dependencies, self.view.ring.owners(partition, copies)
+        if any(missing for _, missing in known.new_owners.sources(partition, copies)):
+            return True
+        sources = known.state.owners_with_missed_writes(partition, copies, owners)
+        return bool(sources) and not known.node_state.has_all_data

@@ -1,0 +1,82 @@
+"""Verifies the rows of the tables that hold no records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.storage.disk.engine import Engine
+from dynamo.kernel.storage.records import key_index, row_keys
+from dynamo.kernel.storage.row_codec import FORMAT, META, ROW_FORMAT, SEAL_BYTES, RowSeal
+from dynamo.kernel.storage.salvage.inspection import VITAL
+from dynamo.log import make_logger
+
+PAGE_ROWS, PAGE_BYTES = 512, 256 * 1024
+
+log = make_logger()
+
+
+def _check_fact(row: bytes, data: bytes) -> None:
+    if row in VITAL or (data[:1] == ROW_FORMAT and len(data) >= SEAL_BYTES):
+        META.unseal(row, data)  # The other rows are markers and names without a checksum.
+
+
+def _check_tombstone_entry(row: bytes, data: bytes) -> None:
+    bucket_id, key = data[1 : 1 + row_keys.BASE_BYTES], data[1 + row_keys.BASE_BYTES :]
+    if data[:1] != FORMAT or key_index.index_row(bucket_id, key) != row:
+        raise Corrupt("An entry of the tombstone index names another key.")
+
+
+_SEALED = ("buckets", "fragments", "hints", "refs", "proposals", "feeds")
+CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
+    **{table: RowSeal(table).unseal for table in _SEALED},
+    "meta": _check_fact,
+    "places": key_index.read_row,
+    "changes": lambda _, data: key_index.CHANGED.decode(data),
+    "graves": _check_tombstone_entry,
+}
+"""For each table, a function that raises `Corrupt` for a damaged row."""
+
+
+class CheckedRows(NamedTuple):
+    """The result for one page of a table."""
+
+    rows: int
+    size: int
+    corrupt: list[bytes]
+    following: bytes | None
+    """The first row of the next page, or None at the end."""
+
+
+async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> CheckedRows:
+    """Verify a page of a table. Rewrite corrupt bucket states, and have fragments rebuilt."""
+    records = repair.records
+    page = await records.preloader.call(partial(_read, records.engine, table, start))
+    for row in page.corrupt:
+        log.error("The row {row} of table {table} is corrupt.", row=row.hex(), table=table)
+        repair.count_corruption("row")
+        if table == "fragments":
+            for rebuilder in repair.rebuilders:
+                rebuilder.look_at(row[: row_keys.BASE_BYTES], row)
+        elif table == "buckets" and (
+            state := records.buckets.states.get(row.decode(errors="replace"))
+        ):
+            await records.buckets.merge([state])
+    return page
+
+
+def _read(engine: Engine, table: str, start: bytes) -> CheckedRows:
+    count, size, corrupt = 0, 0, list[bytes]()
+    for row, data in islice(engine.view().scan(table, start), PAGE_ROWS + 1):
+        if count == PAGE_ROWS or size >= PAGE_BYTES:
+            return CheckedRows(count, size, corrupt, row)
+        count, size = count + 1, size + len(row) + len(data)
+        try:
+            CHECKS[table](row, data)
+        except Corrupt:
+            corrupt.append(row)
+    return CheckedRows(count, size, corrupt, None)

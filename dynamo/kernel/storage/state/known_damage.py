@@ -1,0 +1,54 @@
+"""The damage that a node has not been able to repair, which it remembers across a restart.
+
+Absent chunks need no entry, because each start compares the chunk files with the references.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from heapq import nsmallest
+from typing import Literal
+
+import msgspec
+
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+from dynamo.kernel.storage.row_codec import Codec
+
+DAMAGE = b"damage"
+"""The row in `meta`. Earlier releases ignore it."""
+
+STORED_MAX = 256
+"""The records, and the chunks, that are stored. The scrub finds the others again."""
+
+ChunkFault = Literal["corrupt", "error"]
+"""After an `error`, such as a denied permission, the chunk may be intact."""
+
+
+class KnownDamage(msgspec.Struct, frozen=True, array_like=True):
+    """Corrupt records, and chunk files that cannot be read."""
+
+    records: tuple[RecordId, ...] = ()
+    chunks: tuple[tuple[bytes, ChunkFault], ...] = ()
+
+    @classmethod
+    def sample(cls, records: Iterable[RecordId], chunks: Mapping[bytes, ChunkFault]) -> KnownDamage:
+        """Return as much of some damage as is stored."""
+        return cls(
+            tuple(nsmallest(STORED_MAX, records)), tuple(nsmallest(STORED_MAX, chunks.items()))
+        )
+
+    @classmethod
+    def read(cls, view: View) -> KnownDamage:
+        data = read_sound_fact(view, DAMAGE)
+        return _CODEC.decode(data) if data else cls()
+
+    def write(self, txn: Transaction) -> None:
+        if self.records or self.chunks:
+            write_fact(txn, DAMAGE, _CODEC.encode(self))
+        else:
+            txn.delete("meta", DAMAGE)
+
+
+_CODEC = Codec(KnownDamage)

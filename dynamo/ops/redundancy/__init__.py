@@ -1,0 +1,1 @@
+"""Redundancy for operators: its problems (`rules`), the last survey (`watch`), and its route."""

@@ -1,0 +1,76 @@
+"""The route `/v1/redundancy`."""
+
+from __future__ import annotations
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.errors import BadRequest
+from dynamo.http.description import Named, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.redundancy.rules.survey import State
+from dynamo.ops.redundancy.rules import is_settled, list_reasons
+from dynamo.ops.redundancy.watch import RedundancyWatch
+from dynamo.rest.parameters import read_query
+
+PARAMETERS: Named = {"partitions": about(bool, "`true` to list each partition.")}
+
+
+class _PartitionRedundancy(msgspec.Struct):
+    """The redundancy of the replicas and fragments in one partition."""
+
+    state: State
+    spare: int
+
+
+class _Redundancy(msgspec.Struct):
+    """The redundancy of the cluster."""
+
+    state: State
+    """The state of the worst partition."""
+
+    spare: int
+    """The node failures that all data is verified to survive. Negative if some is in doubt."""
+
+    partitions: dict[State, int]
+    reasons: list[str]
+    settled: bool
+    """True if it is healthy, apart from hints in transit and nodes of older releases."""
+
+    files_lost: bool
+    """True if files are lost. Waiting does not repair them."""
+
+    by_partition: list[_PartitionRedundancy] | UnsetType = UNSET
+
+
+@attrs.define(eq=False)
+class RedundancyApi:
+    """The route `/v1/redundancy`."""
+
+    watch: RedundancyWatch
+
+    app = ApiRoutes()
+
+    @app.route("/v1/redundancy", methods=["GET"])
+    @describe("Cluster", query=PARAMETERS, answers={200: _Redundancy})
+    async def get_redundancy(self, request: Request) -> Answer:
+        """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
+        lists = read_query(request, PARAMETERS).get("partitions", "false")
+        if lists not in ("true", "false"):
+            raise BadRequest("bad_parameter", "partitions must be true or false.")
+        survey = await self.watch.refresh()
+        lost = (each for report in survey.reports.values() for each in report.lost)
+        content = _Redundancy(
+            state=survey.grade.state,
+            spare=survey.grade.spare,
+            partitions=survey.counts,
+            reasons=list_reasons(survey),
+            settled=is_settled(survey),
+            files_lost=any(each.bucket_id in survey.bucket_names for each in lost),
+        )
+        if lists == "true":
+            content.by_partition = [_PartitionRedundancy(*grade) for grade in survey.partitions]
+        return json_answer(content)

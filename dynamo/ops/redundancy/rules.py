@@ -1,0 +1,167 @@
+"""The problems that a survey of redundancy reveals, in words for operators."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from shlex import quote
+
+from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.redundancy.rules.survey import Grade, Survey
+from dynamo.kernel.wire.redundancy_messages import LostFiles
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
+from dynamo.text.phrases import spoken_count, spoken_names
+
+EXAMPLES_MAX = 3
+CLUSTER = "cluster"
+
+_START = Remedy("Start the nodes that are down, and mount or repair missing disks.")
+_WAIT = Remedy("Stop no other node and replace no other disk until this ends.", "dynamo wait")
+_RESUME = Remedy("If it lasts, look for a paused task or a full disk.", "dynamo doctor")
+
+
+def list_reasons(survey: Survey) -> list[str]:
+    """Return sentences that say why not all partitions are healthy."""
+    if survey.grade.state == "healthy":
+        return []
+    lost = [problem.says for problem in _lost_files(survey)]
+    known = [*_down(survey), *_gaps(survey), *_missing_fragments(survey), *_hints(survey)]
+    return [*lost, *known, *_doubts(survey), *_older(survey)]
+
+
+def is_settled(survey: Survey) -> bool:
+    """Return True if nothing but hints in transit and older releases keep it from being healthy."""
+    return survey.grade.state == "healthy" or not (
+        survey.down or any((*_gaps(survey), *_missing_fragments(survey), *_doubts(survey)))
+    )
+
+
+def find_problems(survey: Survey) -> Iterator[Problem]:
+    """Yield the problems of a survey. Members that are down have problems of their own."""
+    if survey.grade.state == "healthy":
+        return
+    lost = list(_lost_files(survey))
+    yield from lost
+    for bucket_id, grade in survey.coded_buckets.items():
+        is_lost = any(problem.about == survey.bucket_names[bucket_id] for problem in lost)
+        if grade.state in ("degraded", "unavailable") and not is_lost:
+            yield from _fragments_missing(survey, bucket_id, grade)
+    is_explained = lost or any(g.state == "unavailable" for g in survey.coded_buckets.values())
+    if survey.counts["unavailable"] and not is_explained:
+        yield _unavailable(survey)
+    means = "These files survive fewer failures than configured until this ends."
+    if gaps := " ".join(_gaps(survey)):
+        yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, means, (_WAIT, _RESUME))
+    elif hints := " ".join(_hints(survey)):
+        yield Problem("redundancy_degraded", "note", CLUSTER, hints, means, (_WAIT,))
+    means = "Files may have fewer replicas or fragments than configured."
+    if doubts := " ".join(_doubts(survey)):
+        says = f"Redundancy is unknown. {doubts}"
+        yield Problem("redundancy_unknown", "warn", CLUSTER, says, means, (_WAIT, _RESUME))
+    elif older := " ".join(_older(survey)):
+        says, finish = f"Redundancy is unknown. {older}", Remedy("Finish the upgrade.")
+        yield Problem("redundancy_unknown", "note", CLUSTER, says, means, (finish,))
+
+
+def _sentence(start: str, members: Iterable[str]) -> Iterator[str]:
+    if names := {spoken_member(name) for name in members}:
+        yield f"{start} {spoken_names(names)}."
+
+
+def _down(survey: Survey) -> Iterator[str]:
+    return _sentence("Down or unreachable:", survey.down)
+
+
+def _gaps(survey: Survey) -> Iterator[str]:
+    reports = survey.reports.items()
+    filling = [name for name, report in reports if report.incomplete]
+    filling += [name for name, is_filled in survey.older.items() if not is_filled]
+    yield from _sentence("Replicas are still being copied to", filling)
+    yield from _sentence("A disk is failing on", (n for n, report in reports if report.is_failing))
+    if buckets := _affected_buckets(survey, is_coded=False):
+        yield f"Files in {buckets} have damaged or unreadable replicas."
+
+
+def _missing_fragments(survey: Survey) -> Iterator[str]:
+    if buckets := _affected_buckets(survey, is_coded=True):
+        yield f"Erasure-coded files in {buckets} lack fragments."
+
+
+def _affected_buckets(survey: Survey, *, is_coded: bool) -> str:
+    names = {
+        repr(survey.bucket_names[finding.bucket_id])
+        for finding, grade in survey.findings
+        if finding.is_coded == is_coded and grade.state in ("degraded", "unavailable")
+    }
+    return spoken_names(names) if names else ""
+
+
+def _hints(survey: Survey) -> Iterator[str]:
+    targets = (name for report in survey.reports.values() for name in report.hints)
+    return _sentence("Hints are still being delivered to", targets)
+
+
+def _doubts(survey: Survey) -> Iterator[str]:
+    if not survey.ring.members:
+        yield "This node does not know the ring yet."
+    for name, why in list(survey.unverified.items())[:EXAMPLES_MAX]:
+        yield f"{spoken_member(name)} {why}."
+    checking = (name for name in survey.outdated if name not in survey.unverified)
+    yield from _sentence("The inventory of replicas and fragments has not finished on", checking)
+
+
+def _older(survey: Survey) -> Iterator[str]:
+    return _sentence("A release that cannot report its redundancy runs on", survey.older)
+
+
+def _unavailable(survey: Survey) -> Problem:
+    where = f"{survey.counts['unavailable']} of {survey.ring.partitions} partitions"
+    says = " ".join([f"Files in {where} have no readable replica.", *_down(survey)])
+    remedy = Remedy("List the files, and fix the read errors that this shows.", "dynamo scrub")
+    means = "They are not lost while the disks with their replicas exist."
+    return Problem(
+        "partitions_unreadable", "bad", CLUSTER, says, means, (_START if survey.down else remedy,)
+    )
+
+
+def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterator[Problem]:
+    bucket = survey.bucket_names[bucket_id]
+    has_findings = any(each.bucket_id == bucket_id for each, _ in survey.findings)
+    if survey.schemes[bucket_id].k == 1 and not has_findings:
+        return  # The fragments are replicas on the owners, and `copies_missing` covers these.
+    says = " ".join([f"Erasure-coded files in bucket {bucket!r} lack fragments.", *_down(survey)])
+    means = f"They survive the loss of {spoken_count(max(grade.spare, 0), 'more node')}."
+    if grade.state == "unavailable":
+        means = "Some of them cannot be read now."
+    elif grade.spare <= 0:
+        means = "Some of them may be lost with one more disk."
+    remedies: tuple[Remedy, ...] = (_WAIT, _RESUME)
+    if survey.down:
+        give_up = Remedy("Replace or remove what is gone for good.", "dynamo doctor")
+        remedies = (_START,) if grade.state == "unavailable" else (_START, give_up)
+    severity: Severity = "warn" if grade.spare > 0 else "bad"
+    yield Problem("fragments_missing", severity, bucket, says, means, remedies)
+
+
+def _lost_files(survey: Survey) -> Iterator[Problem]:
+    by_bucket: dict[str, list[LostFiles]] = {}
+    for lost in (each for report in survey.reports.values() for each in report.lost):
+        if lost.bucket_id in survey.bucket_names:
+            by_bucket.setdefault(survey.bucket_names[lost.bucket_id], []).append(lost)
+    for bucket, reports in sorted(by_bucket.items()):
+        keys = {key.partition(b"\0")[0] for each in reports for key in each.examples}
+        count = max(len(keys), *(each.count for each in reports))
+        named = ", ".join(repr(key.decode(errors="replace")) for key in sorted(keys)[:EXAMPLES_MAX])
+        says = (
+            f"Too few intact replicas or fragments are left of at least "
+            f"{spoken_count(count, 'file')} in bucket {bucket!r}, such as {named}."
+        )
+        restore = f"dynamo backup restore FOLDER {quote(bucket)}"
+        remedies = (
+            Remedy("List all lost files.", f"dynamo scrub --bucket {quote(bucket)}"),
+            Remedy(
+                "If a disk that was given up can still be read, mount it and salvage its chunks.",
+                "dynamo disk salvage NODE FOLDER",
+            ),
+            Remedy("Otherwise upload the files again, delete them, or restore a backup.", restore),
+        )
+        yield Problem("files_lost", "bad", bucket, says, "These files cannot be read.", remedies)

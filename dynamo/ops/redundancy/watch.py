@@ -1,0 +1,119 @@
+"""The last survey of redundancy, for the problems, the log, the console and the metrics.
+
+A survey asks every member, so none is made while nobody looks and nothing seems wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.kernel.hosts import is_first
+from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.redundancy.rules.survey import Survey
+from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.log import make_logger
+from dynamo.ops.problems.rules.snapshot import Partitions, Problem
+from dynamo.ops.redundancy.rules import find_problems
+
+INTERVAL_S, INTERVAL_PER_MEMBER_S = 2.0, 0.1
+"""The least time between two surveys that no request demands."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class RedundancyWatch:
+    """The surveys of one process."""
+
+    redundancy: Redundancy
+    clock: IReactorTime
+    _survey: Survey | None = None
+    _problems: list[Problem] = attrs.field(factory=list)
+    _revision: int = -1
+    """The revision of the membership that `_survey` reflects."""
+
+    _began: float = -inf
+    """The start of the survey in `_survey`."""
+
+    _running: int = 0
+
+    async def refresh(self) -> Survey:
+        """Make a survey now."""
+        began = self.clock.seconds()
+        self._running += 1
+        try:
+            survey = await self.redundancy.survey()
+        finally:
+            self._running -= 1
+        if began >= self._began:
+            self._began = began
+            self._keep(survey)
+        return survey
+
+    async def refresh_if_old(self) -> None:
+        """Make a survey, unless the last one is recent."""
+        if self._age() >= 1:
+            await self.refresh()
+
+    def refresh_soon(self) -> None:
+        """Begin a survey, unless one is running or the last one is recent."""
+        if not self._running:
+            Deferred.fromCoroutine(self.refresh_if_old()).addErrback(
+                lambda failure: log.failure("The survey of redundancy failed", failure)
+            )
+
+    def look(self) -> None:
+        """Keep the survey up to date while something is wrong. The self-check calls this."""
+        view, locator = self.redundancy.view, self.redundancy.locator
+        watches_holders = is_first(view.name) and bool(locator.coded.schemes())
+        is_short = watches_holders and not all(view.is_healthy(m.name) for m in view.ring.members)
+        if self._problems or is_short or self.redundancy.inventory.last.findings:
+            self.refresh_soon()
+        elif self._age() > 5 and self._survey is not None and self._survey.reports:
+            self._survey = None  # An old "healthy" must not be shown.
+
+    def partitions(self) -> Partitions:
+        """Return the number of partitions in each state."""
+        counts = self._current().counts
+        return Partitions(
+            counts["healthy"], counts["degraded"], counts["unavailable"], counts["unknown"]
+        )
+
+    def problems(self) -> Iterable[Problem]:
+        """Return the problems of the last survey."""
+        return self._problems if self.redundancy.view.joined else ()
+
+    @property
+    def has_unavailable_data(self) -> bool:
+        return bool(self._problems and self._survey and self._survey.counts["unavailable"])
+
+    def readings(self) -> Iterable[Gauge]:
+        """Yield the metrics of the cluster's redundancy."""
+        survey = self._current()
+        yield Gauge(
+            "redundancy_partitions", {(state,): n for state, n in survey.counts.items()}, ("state",)
+        )
+        yield Gauge("redundancy_spare", {(): survey.grade.spare})
+
+    def _age(self) -> float:
+        """Return the age of the last survey, in intervals."""
+        members = len(self.redundancy.view.ring.members)
+        interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * members)
+        return (self.clock.seconds() - self._began) / interval_s
+
+    def _keep(self, survey: Survey) -> None:
+        self._survey, self._revision = survey, self.redundancy.view.revision
+        self._problems = list(find_problems(survey))
+
+    def _current(self) -> Survey:
+        """Return the last reports with the present liveness. Without any, the rest is unknown."""
+        revision = self.redundancy.view.revision
+        if self._survey is None or self._revision != revision:
+            reports = {} if self._survey is None else dict(self._survey.reports)
+            self._survey, self._revision = self.redundancy.assess(reports), revision
+        return self._survey

@@ -1,0 +1,128 @@
+"""Tests that reported redundancy follows the disks, while no repair task runs."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from dynamo.errors import StorageFault
+from dynamo.kernel.redundancy import holdings
+from dynamo.ops.redundancy.rules import find_problems
+from tests.features.codes.cluster import BODY, CodedCluster, content
+from tests.support.surveys import survey, take_inventory
+
+
+def checked(cluster):
+    take_inventory(cluster)
+    return survey(cluster)
+
+
+def codes(found):
+    return {problem.code for problem in find_problems(found)}
+
+
+def stored(size=3, code="2+1"):
+    cluster = CodedCluster(size, code)
+    cluster.store()
+    assert checked(cluster).grade.state == "healthy"
+    return cluster
+
+
+def test_a_second_disk_is_not_given_up_before_the_first_is_rebuilt():
+    cluster = stored()
+    assert survey(cluster).describe_loss(["n3"]) == ""
+    cluster.replace_disks("n2")
+    cluster.wait(cluster.nodes["n2"].node_state.end_refill())
+    assert survey(cluster).grade.state == "unknown"
+    assert "may be lost" in survey(cluster).describe_loss(["n3"])
+    cluster.pass_time(600)
+    assert checked(cluster).grade == ("degraded", 0)
+    assert "may be lost" in survey(cluster).describe_loss(["n3"])
+    cluster.work()
+    assert checked(cluster).grade == ("healthy", 1)
+    assert survey(cluster).describe_loss(["n3"]) == ""
+
+
+@pytest.mark.parametrize(("code", "spare"), [("", 1), ("2+1", 0)])
+def test_a_disk_that_starts_without_its_chunks_is_degraded(code, spare):
+    cluster = stored(code=code)
+    cluster.nodes["n2"].drive.chunks.clear()
+    cluster.restart("n2")
+    assert survey(cluster).grade.state == "unknown"
+    found = checked(cluster)
+    assert (found.grade, found.counts["degraded"]) == (("degraded", spare), 1)
+
+
+def test_one_vanished_chunk_leads_to_all_others():
+    cluster = stored(code="")
+    node = cluster.nodes["n2"]
+    before = dict(node.drive.chunks)
+    node.drive.chunks.clear()
+    with pytest.raises(StorageFault):
+        cluster.wait(node.local.read_chunk(min(before)))
+    cluster.mend()
+    assert checked(cluster).grade.state == "degraded"
+    cluster.mend()
+    assert (checked(cluster).grade.state, node.drive.chunks) == ("healthy", before)
+
+
+def test_all_lost_files_are_counted_until_they_are_deleted(monkeypatch):
+    monkeypatch.setattr(holdings, "PAGE_ROWS", 3)
+    cluster, keys = CodedCluster(3, "2+1"), [f"film{number}" for number in range(8)]
+    for key in keys:
+        cluster.put("n1", key, content(seed=key))
+    cluster.work()
+    cluster.replace_disks("n2", "n3")
+    (lost,) = [each for each in find_problems(checked(cluster)) if each.code == "files_lost"]
+    assert "at least 8 files" in lost.says
+    assert lost.do[0].command == "dynamo scrub --bucket b"
+    for key in keys:
+        cluster.delete("n1", key)
+    assert "files_lost" not in codes(checked(cluster))
+
+
+def test_fragments_of_an_earlier_scheme_count_while_they_move():
+    cluster = stored(6, "4+2")
+    cluster.set_code("3+2")
+    assert survey(cluster).grade.state == "unknown"
+    assert checked(cluster).grade == ("healthy", 2)
+    cluster.cut("n6")
+    assert checked(cluster).grade == ("degraded", 1)
+
+
+def test_a_corrupt_last_record_is_still_reported_after_a_restart():
+    cluster = stored(1, "")
+    cluster.nodes["n1"].damage("k")
+    cluster.scrub("n1")
+    cluster.pass_time(600)
+    assert "files_lost" in codes(checked(cluster))
+    cluster.restart("n1")
+    assert "files_lost" in codes(checked(cluster))
+
+
+def test_a_read_error_makes_a_file_unavailable_and_never_lost():
+    cluster = stored(1, "")
+    with patch.object(type(cluster.nodes["n1"].chunks), "_read", side_effect=StorageFault("No.")):
+        cluster.scrub("n1")
+        cluster.restart("n1")
+        assert codes(checked(cluster)) == {"partitions_unreadable", "redundancy_degraded"}
+    cluster.mend()
+    assert (checked(cluster).grade.state, cluster.bodies("n1", "k")) == ("healthy", [BODY])
+
+
+def test_a_member_that_does_not_answer_is_unknown():
+    cluster = stored(code="")
+    cluster.cut("n3", known=False)
+    assert codes(survey(cluster)) == {"redundancy_unknown"}
+
+
+def test_an_owner_is_behind_until_its_hints_are_delivered():
+    cluster = stored(code="")
+    cluster.cut("n3")
+    cluster.put("n1", "other")
+    cluster.pass_time(1)
+    cluster.heal()
+    assert checked(cluster).counts["degraded"] == 1
+    cluster.hand_off()
+    assert survey(cluster).grade.state == "healthy"

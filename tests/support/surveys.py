@@ -1,0 +1,28 @@
+"""Surveys of redundancy for tests."""
+
+from __future__ import annotations
+
+from dynamo.kernel.redundancy.rules.survey import Survey
+from dynamo.kernel.wire.redundancy_messages import MemberReport
+
+
+def survey_of(ring, down=(), copies=3, reported=None, **more):
+    """Return a survey in which members report nothing wrong, except for the `reported` fields."""
+    boots = {member.name: "boot" for member in ring.members if member.name not in down}
+    usual = {"boot": "boot", "ring": ring.version, "inspected": boots}
+    reports = {name: MemberReport(**usual | (reported or {}).get(name, {})) for name in boots}
+    return Survey(ring=ring, copy_counts=[copies], reports=reports, down=frozenset(down), **more)
+
+
+def take_inventory(cluster):
+    """Run a pass of the inventory on each node of a `TestCluster`."""
+    for _ in range(2):  # A pass may tell other nodes of their damage.
+        for node in cluster.up:
+            node.background.inventory.hurry()
+            while cluster.run(node.background.inventory.step()):
+                pass
+
+
+def survey(cluster, at="n1"):
+    """Return the survey of a node of a `TestCluster`. No task runs meanwhile."""
+    return cluster.run(cluster.nodes[at].kernel.redundancy.survey())
