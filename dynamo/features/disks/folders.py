@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
@@ -27,6 +28,20 @@ LIST = "disks.json"
 FSTAB = "/etc/fstab"
 
 _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
+
+
+class Folders(Protocol):
+    """The functions of this module that a change of disks uses. The simulator has its own."""
+
+    def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None: ...
+
+    def write_label(self, folder: str, label: Label) -> None: ...
+
+    def read_list(self, data_dir: Path) -> DiskList | None: ...
+
+    def update_list(
+        self, data_dir: Path, change: Callable[[DiskList | None], DiskList]
+    ) -> DiskList: ...
 
 
 def look_at(folder: str) -> Sighting:

@@ -22,7 +22,8 @@ from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, Refused
 from dynamo.features.codes.forecasts import Forecasts
 from dynamo.features.codes.rules.forecast import CodedFilesForecast
-from dynamo.features.disks import folders
+from dynamo.features.disks import folders as local_folders
+from dynamo.features.disks.folders import Folders
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
     SIZE_MIN,
@@ -121,6 +122,7 @@ class DiskService:
     kernel: Kernel
     data_dir: Path
     codes: Forecasts | None = None
+    folders: Folders = local_folders
 
     _has_recalled: bool = False
 
@@ -136,8 +138,11 @@ class DiskService:
         if not self._has_recalled and view.processes.has_disks(view.layout):
             self._has_recalled = True
             with suppress(OSError):  # The self-check reports a disk that cannot be written.
-                if not self.kernel.env.disks.listed and folders.read_list(self.data_dir) is None:
-                    folders.update_list(self.data_dir, lambda stored: stored or DiskList())
+                if (
+                    not self.kernel.env.disks.listed
+                    and self.folders.read_list(self.data_dir) is None
+                ):
+                    self.folders.update_list(self.data_dir, lambda stored: stored or DiskList())
                     request_restart(self.data_dir)
 
     async def change(self, asked: DiskChange) -> DiskPlan:
@@ -148,7 +153,7 @@ class DiskService:
         coded = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
         load = await in_thread(partial(coded.load, view.ring))
         try:
-            stored = await in_thread(partial(folders.read_list, self.data_dir))
+            stored = await in_thread(partial(self.folders.read_list, self.data_dir))
             paths = filter(None, (asked.add, "/", str(self.data_dir)))
             seen = {path: await self._look_at(path) for path in paths}
             if asked.add is not None:
@@ -157,7 +162,7 @@ class DiskService:
             loss = draft.check_loss(await self.kernel.redundancy.survey()) if draft.gives_up else ""
             made = await in_thread(partial(draft.make_plan, loss))
             if not asked.dry_run:
-                await in_thread(draft.store)
+                await in_thread(partial(draft.store, self.folders))
         except OSError as error:
             why = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
             raise Refused("bad_folder", why) from None
@@ -168,7 +173,7 @@ class DiskService:
         env, view = self.kernel.env, self.kernel.cluster.view
         for _ in range(POLLS_MAX):
             with suppress(OSError):
-                stored = await env.in_thread(partial(folders.read_list, self.data_dir))
+                stored = await env.in_thread(partial(self.folders.read_list, self.data_dir))
                 wanted = [disk.with_fault("") for disk in stored.disks] if stored else []
                 if [replace(disk, fault="") for disk in env.disks.listed] == wanted:
                     await view.refresh()
@@ -213,7 +218,7 @@ class DiskService:
 
     def _look_at(self, folder: str) -> Deferred[Sighting]:
         reactor, seen = self.kernel.env.reactor, Deferred[Sighting]()
-        folders.look_in_thread(folder, partial(reactor.callFromThread, seen.callback))
+        self.folders.look_in_thread(folder, partial(reactor.callFromThread, seen.callback))
         return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
 
 
@@ -408,7 +413,7 @@ class _Draft:
             if name in self._up and self._up[name].refill is None and name not in failing
         }
 
-    def store(self) -> None:
+    def store(self, folders: Folders) -> None:
         """Label the new disks, and store the list."""
 
         def change(stored: DiskList | None) -> DiskList:
