@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from functools import partial
+from hashlib import blake2b
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.hosts import hosts_of
@@ -51,6 +54,12 @@ class Redundancy:
     async def survey(self) -> Survey:
         """Ask all running members for their reports. This takes at most twice `ANSWER_S`."""
         reports = await self._ask(list_members(self.view), ReadRedundancy())
+        boots = {name: report.boot for name, report in reports.items()}
+        digest = _digest(boots)
+        reports = {
+            name: replace(report, inspected=boots) if report.inspected_digest == digest else report
+            for name, report in reports.items()
+        }
         if outdated := self.assess(reports).outdated:
             reports |= await self._ask(outdated, ReadRedundancy(is_outdated=True))
         return self.assess(reports)
@@ -99,6 +108,7 @@ class Redundancy:
         last, unverified = inventory.last, inventory.why_unverified()
         if is_cut_short := len(last.findings) >= FINDINGS_MAX:
             unverified = "has too many degraded or moving files to report them all"
+        inspected = last.inspected if inventory.covers_placement and not is_cut_short else {}
         return MemberReport(
             boot=self.locator.boot,
             ring=view.ring.version,
@@ -107,7 +117,8 @@ class Redundancy:
             incomplete=self._list_incomplete(),
             hints=hints,
             awaits=tuple(filter(self._may_hold_hints, list_members(view))),
-            inspected=last.inspected if inventory.covers_placement and not is_cut_short else {},
+            inspected=inspected if op.is_outdated else {},
+            inspected_digest=_digest(inspected),
             findings=tuple(last.findings),
             lost=tuple(last.lost.values()),
         )
@@ -143,3 +154,7 @@ class Redundancy:
             return True
         sources = known.state.owners_with_missed_writes(partition, copies, owners)
         return bool(sources) and not known.node_state.has_all_data
+
+
+def _digest(boots: dict[str, str]) -> bytes:
+    return blake2b(json.dumps(boots, sort_keys=True).encode(), digest_size=16).digest()

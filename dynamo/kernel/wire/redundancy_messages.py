@@ -97,7 +97,7 @@ class ReadRedundancy(PeerRequest, frozen=True, tag=141):
     since = REDUNDANCY_REPORTS
 
     is_outdated: bool = False
-    """True if its inventory does not cover a member that runs now."""
+    """True if its inventory has not met exactly the members that run now."""
 
 
 class HoldingsReply(PeerReply, frozen=True, tag=140):
@@ -132,6 +132,8 @@ class MemberReport(PeerReply, frozen=True, tag=141):
 
     findings: tuple[PlacementFinding, ...] = ()
     lost: tuple[LostFiles, ...] = ()
+    inspected_digest: bytes = b""
+    """Replaces `inspected` unless the request `is_outdated`, so that a survey stays linear."""
 
 
 MESSAGES = (InspectFiles, ReadRedundancy, HoldingsReply, MemberReport)

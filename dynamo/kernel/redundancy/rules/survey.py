@@ -158,10 +158,11 @@ class Survey:
     @cached_property
     def _vouched(self) -> dict[str, set[str]]:
         """For each member, the verified members that have not restarted since its inventory."""
-        return {
-            name: {n for n in self._verified if report.inspected.get(n) == self.reports[n].boot}
-            for name, report in self.reports.items()
-        }
+        vouched = dict.fromkeys(self.reports, self._verified)
+        for name in self.outdated:
+            seen = self.reports[name].inspected
+            vouched[name] = {n for n in self._verified if seen.get(n) == self.reports[n].boot}
+        return vouched
 
     @cached_property
     def _incomplete(self) -> set[tuple[str, int, int]]:
