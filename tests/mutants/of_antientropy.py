@@ -136,6 +136,11 @@ MUTANTS = (
                 "    names = self.rounds.names()\n",
                 "    names = [n for n in self.rounds.names() if self.view.is_healthy(n)]\n",
             ),
+            Edit(
+                "dynamo.kernel.repair.purge_rounds:PurgeRounds.run",
+                "not set(names).issuperset(self.names())",
+                "False",
+            ),
         ),
     ),
     Mutant(

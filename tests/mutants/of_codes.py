@@ -97,10 +97,10 @@ MUTANTS = (
         Edit(f"{MOVING}.why_staying", "plan is None or not self.is_through(plan)", "False"),
     ),
     _without(
-        "code-stays-for-remains",
-        "A member cannot leave while it has a fragment of a file that nobody can read.",
-        tests.test_a_member_does_not_stay_for_what_nobody_can_read,
-        Edit(f"{MOVING}._hand_over", 'verdict.word == "lost" and is_leaving', "False"),
+        "code-leaves-with-the-last-fragments",
+        "A member leaves with a fragment of a file that has too few to be read.",
+        tests.test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted,
+        Edit(f"{MOVING}._hand_over", "_unreadable(plan, file.key)", 'Verdict("kept")'),
     ),
     _without(
         "code-trusts-a-joiner",

@@ -80,3 +80,16 @@ def test_a_damaged_history_begins_anew() -> None:
     store.pass_days(0, free=90 * GB)
     store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
     assert store.restart().self_check.room.store.history.samples == ()
+
+
+def test_inodes_limit_the_capacity_and_are_named_before_they_run_out() -> None:
+    store = Store()
+    for node in store.cluster.up:
+        space = DiskSpace(100 * GB, 91 * GB, inodes=100_000, inodes_free=10_000)
+        node.self_check.room.store.disk.health.space = space
+    store.cluster.pass_time(6)
+    assert store.room()["fits"] == GB
+    problems = store.get("/v1/problems")
+    assert b"10,000 of its 100,000 inodes are free" in problems
+    assert b"df -i" in problems
+    assert b"dynamo_disk_free_inodes 10000.0" in store.get("/metrics")

@@ -8,7 +8,7 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFull
-from dynamo.kernel.storage.disk.chunks import digest_of, verify
+from dynamo.kernel.storage.disk.chunks import ChunkSize, digest_of, verify
 from dynamo.runtime.worker_threads import Run, run_here
 
 
@@ -32,10 +32,14 @@ class MemoryChunks:
         self.is_doubted = False
         self.before_compressing: Callable[[], Deferred[None]] | None = None
         self.bytes_max = bytes_max
+        self.reserve = 0
+        """The bytes above `bytes_max` that conversions may use."""
         self._run = run
 
-    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
-        return self._run(partial(self._write, digest, data))
+    def write(
+        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+    ) -> Deferred[None]:
+        return self._run(partial(self._write, digest, data, uses_reserve))
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._run(lambda: self._read(digest)[start:stop])
@@ -56,14 +60,23 @@ class MemoryChunks:
     def count(self, first: int) -> Deferred[list[bytes]]:
         return self.names(first)
 
+    def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
+        if self.bytes_max is None:
+            return None
+        return max(self.bytes_max + self.reserve * uses_reserve - self.bytes_used(), 0)
+
+    def measure(self, digest: bytes) -> ChunkSize:
+        size = len(self.stored.get(digest, b""))
+        return ChunkSize(size, size)
+
     def bytes_used(self) -> int:
         return sum(map(len, self.stored.values()))
 
-    def _write(self, digest: bytes, data: bytes) -> None:
+    def _write(self, digest: bytes, data: bytes, uses_reserve: bool = False) -> None:
         verify(digest, data)
         if self.stored.get(digest) == data:
             return
-        if self.bytes_max is not None and self.bytes_used() + len(data) > self.bytes_max:
+        if (free := self.free_bytes(uses_reserve=uses_reserve)) is not None and len(data) > free:
             raise StorageFull
         self.stored[digest] = data
 

@@ -103,7 +103,7 @@ class WaitingChunks(SimChunks):
 
     def __init__(self, shelves: ChunkFiles, clock: Clock) -> None:
         pace = DiskLatency(clock, random.Random(0), LATENCY_S)
-        super().__init__(shelves, Process(pace, []), lambda: None)
+        super().__init__(shelves, Process(pace, []), lambda uses_reserve: None)
         self.clock = clock
 
     def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:

@@ -14,6 +14,8 @@ It plugs in with a `CommitHook`, four `Task`s, peer messages, routes, and the se
     printing    the options and tables of the command
     plans       the code and the holders of each bucket, as this node knows them now
     asking      asks holders for their fragments; `holding` answers, and `building` makes them
+    capacity    decides whether a conversion fits; `turns` converts files on nearly full disks
+    usage       measures the disk space of fragments
     reading     gets chunks from fragments; `finding` tells where they are; `downloads` is the seam
     stripes     makes a fragment's chunks, and computes those of other members
     parity      computes chunks with vector instructions

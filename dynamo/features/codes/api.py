@@ -116,13 +116,17 @@ class _Code(msgspec.Struct):
     """The size of the large files that still have full copies, such as the young ones."""
 
     saved_bytes: int = 0
-    """The room that full copies of the coded files would take besides, on all disks together."""
+    """The disk space that replicas of the coded files would take, less what all fragments take now.
+    It is negative if the fragments take more."""
+
+    saved_exact: bool = True
+    """False if `saved_bytes` is an estimate, for example from a sample of a large bucket."""
 
     exact: bool = True
     """False if members did not answer, or have not counted all their files yet."""
 
     busy: bool = False
-    """True while members check, make or move fragments. `saved_bytes` counts them as moved."""
+    """True while members check, make or move fragments."""
 
     checking: bool = False
     """True until each coded file is known to have its fragments on the holders that are up."""
@@ -318,7 +322,8 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
         code.checking = total.is_checking
     if total is not None and plan.k > 1:
         code.coded_bytes, code.waiting_bytes = total.coded, total.waiting
-        code.saved_bytes = copies * total.coded - total.stored
+        code.saved_bytes = total.saved
+        code.saved_exact = total.is_exact and total.is_measured
     return code
 
 

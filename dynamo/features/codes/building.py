@@ -19,6 +19,7 @@ from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.stripes import Made, Stripes
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.chunk_references import require_chunks
@@ -55,6 +56,9 @@ class Build:
     upload: bytes
     """The name under which its chunks are kept."""
 
+    uses_reserve: bool = False
+    """True if it may use reserved space, because older data on this disk is freed for it."""
+
     asked_at: float = 0.0
     made: list[Made] = attrs.field(factory=list)
     """The stripes that are done, without their bytes."""
@@ -82,6 +86,7 @@ class Builder:
     readers: Readers
     stripes: Stripes
     records: RecordStore
+    local: LocalReplica
     builds: dict[bytes, Build] = attrs.field(factory=dict)
     """By the row of the fragment."""
 
@@ -94,18 +99,25 @@ class Builder:
 
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
     _begun: int = 0
-    _full_until: float = 0.0
+    _full_until: dict[bool, float] = attrs.field(factory=dict)
+    """Until when no build begins, with and without use of the reserve."""
 
-    def begin(self, plan: CodePlan, row: bytes, fragment: Fragment) -> Build:
+    def was_refused(self, *, uses_reserve: bool) -> bool:
+        """Return True if the disk has refused such a build lately, for example under a quota."""
+        return self.readers.clock.seconds() < self._full_until.get(uses_reserve, 0.0)
+
+    def begin(
+        self, plan: CodePlan, row: bytes, fragment: Fragment, *, uses_reserve: bool = False
+    ) -> Build:
         """Return a new build. Raises `StorageFull` and `NotReady`."""
-        if self.readers.clock.seconds() < self._full_until:
+        if self.was_refused(uses_reserve=uses_reserve):
             raise StorageFull(f"The disk of {self.readers.plans.view.name} is full.")
         if len(self.builds) >= BUILDS_MAX:
             raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
         self._begun += 1
         reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
         upload = OWN_WORK + b"%d" % self._begun
-        build = self.builds[row] = Build(plan, row, fragment, reader, upload)
+        build = self.builds[row] = Build(plan, row, fragment, reader, upload, uses_reserve)
         return build
 
     async def advance(self, build: Build, until: float) -> None:
@@ -120,7 +132,8 @@ class Builder:
             except DynamoError as error:
                 build.error = error
                 if isinstance(error, StorageFull):
-                    self.is_full, self._full_until = True, clock.seconds() + FULL_S
+                    self.is_full = True
+                    self._full_until[build.uses_reserve] = clock.seconds() + FULL_S
                 is_passing = isinstance(error, MissingChunks | Overloaded)
                 if build.is_complete or isinstance(error, FileLost) or not is_passing:
                     self._end(build)
@@ -146,9 +159,14 @@ class Builder:
         made = await self.stripes.make(build.reader, build.fragment, number)
         if made.data:
             build.written.append(made.digest)
-            write = view.replica(view.name).write_chunk
             with view.transfers.hold(len(made.data)):
-                await write(made.digest, made.data, build.upload, is_verified=True)
+                await self.local.write_chunk(
+                    made.digest,
+                    made.data,
+                    build.upload,
+                    is_verified=True,
+                    uses_reserve=build.uses_reserve,
+                )
         return made._replace(data=b"")
 
     async def _store(self, build: Build) -> None:
@@ -165,7 +183,12 @@ class Builder:
             fragment_rows.put_fragment(txn, effects, build.row, fragment)
 
         await plans.view.protocol.raise_oldest(CODED_FILES)
-        await self.records.submit_versions((plan.bucket_id, fragment.key), record.versions, [], job)
+        if build.uses_reserve:
+            await self.records.submit(job, frees_space=True)
+        else:
+            await self.records.submit_versions(
+                (plan.bucket_id, fragment.key), record.versions, [], job
+            )
         self.built += 1
         self.records.free(self.records.uses.end_upload(build.written, build.upload))
         build.written, build.is_stored, self.is_full = [], True, False

@@ -15,6 +15,7 @@ from dynamo.features.codes.asking import Verdict, wait_for
 from dynamo.features.codes.messages import CodedFile
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.features.codes.rules.setting import large_versions
+from dynamo.features.codes.turns import convert
 from dynamo.features.codes.walking import PAGE_ROWS, Walk, Walker, read_page, read_versions, worst
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.agreed_clock import AgreedClock
@@ -117,7 +118,7 @@ class Coding(Walker):
         verdicts: dict[bytes, list[Verdict]] = {}
         kept: dict[bytes, list[str]] = {}
         for (key, version), verdict in zip(
-            due, await self.asker.ask(plan, files, frees=True), strict=True
+            due, await convert(self.asker, plan, files), strict=True
         ):
             verdicts.setdefault(key, []).append(verdict)
             if verdict.word == "kept":

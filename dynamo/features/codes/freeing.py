@@ -5,6 +5,8 @@ bring the version back, or a late change of its tags. So the first owner asks al
 questions that purge a tombstone (`dynamo.kernel.repair.purge_rounds`). It learns of such contents
 from its own commits, and from the holders.
 
+This also works during a ring change, which may be waiting for the space.
+
 The fragments of a deleted bucket go when no member has a record of it left. Until then, a file may
 still be brought to a new bucket of that name (`dynamo.kernel.repair.isolated_files`).
 """
@@ -40,6 +42,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import fragment_rows, proposal_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.wire.control_messages import TombstoneCheckReply
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 BATCH = 128
@@ -80,8 +83,18 @@ class Freeing(Task):
         return self.freed, len(self.doubted)
 
     def why_waiting(self) -> str:
-        """Return why no fragments can be freed now, as a clause, or ""."""
-        return self.rounds.why_waiting(self.rounds.names())
+        """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
+        records = self.plans.records
+        deleted = (self.plans.watched.keys() & records.buckets.gone.keys()) - self._unneeded
+        if any(any(fragment_rows.rows_under(records.engine.view(), each)) for each in deleted) and (
+            why := self.rounds.why_waiting(self.plans.everybody(), needs_steady_ring=False)
+        ):
+            return why
+        return self._why_no_round(self.rounds.names()) if self.doubted else ""
+
+    def _why_no_round(self, names: list[str]) -> str:
+        is_mixed = not self.plans.view.protocol.all_speak(FULL_CLUSTERS)
+        return self.rounds.why_waiting(names, needs_steady_ring=is_mixed)
 
     # The first owner.
 
@@ -110,7 +123,7 @@ class Freeing(Task):
 
     def _leads(self, bucket_id: bytes, key: bytes) -> bool:
         plan = self.plans.of(bucket_id)
-        return plan is not None and self.plans.owners(plan, key)[0] == self.plans.view.name
+        return plan is not None and self.plans.purge_leader(plan, key) == self.plans.view.name
 
     def _doubt(self, content: Content) -> bool:
         """Return False if there is no room. Holders name their fragments again after a while."""
@@ -131,18 +144,29 @@ class Freeing(Task):
 
         return records.preloader.call(find)
 
+    def _find_replaced(self, contents: list[Content]) -> list[Content]:
+        """Return the contents whose key has a tombstone or another version here.
+
+        Without one, nothing shows that a client has deleted the file, and a member that is not
+        asked may have its only record.
+        """
+        look = partial(record_rows.look, self.plans.records.engine.view(), record_rows.RECORDS)
+        return [each for each in contents if look(*each[:2]).record.has_history()]
+
     async def _free_contents(self) -> bool:
         """Ask all members about some contents. Return True if any of them is settled."""
         if not self.doubted:
             return False
         names = self.rounds.names()
-        if why := self.rounds.why_waiting(names):
+        if why := self._why_no_round(names):
             raise NotReady(why)
         taken = dict(islice(self.doubted.items(), BATCH))
         for content in taken:  # Those that fail come last next time.
             self.doubted[content] = self.doubted.pop(content)
         batch = await self._find_unnamed([each for each in taken if self._leads(*each[:2])])
         settled = [content for content in taken if content not in batch]
+        if not set(names).issuperset(self.plans.view.layout.removed):
+            batch = await self.plans.records.preloader.call(partial(self._find_replaced, batch))
         purged = batch and await self.rounds.run(names, batch, FragmentCheck, FragmentPurge)
         if purged and all(len(yes) == len(purged.agreed) for yes in purged.answers):
             gone = zip(purged.agreed, *purged.answers, strict=True)

@@ -14,15 +14,18 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.codes.building import Build, Builder
-from dynamo.features.codes.messages import Answer, CodedFile, KeepFragments, KeepReply
+from dynamo.features.codes.capacity import Capacity
+from dynamo.features.codes.messages import Answer, BuildInTurn, CodedFile, KeepFragments, KeepReply
 from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.reading import FileLost, FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.hosts import spoken_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 SLICE_S = 1.0
@@ -50,6 +53,12 @@ class _Question:
     answer: Answer = "later"
     build: Build | None = None
     why: str = ""
+    lacks_space: bool = False
+    """True if the answer is `no` because a conversion does not fit."""
+
+    def fragment(self, plan: CodePlan) -> Fragment:
+        """Return the fragment to build."""
+        return Fragment(self.file.key, self.file.chunks, plan.k, self.index)
 
 
 @attrs.define(eq=False)
@@ -58,12 +67,14 @@ class Holder:
 
     plans: Plans
     builder: Builder
+    capacity: Capacity
     moving: FragmentMoving
     admission: AdmissionControl
     _fresh: dict[bytes, tuple[float, float]] = attrs.field(factory=dict)
     """For rows, how many of their chunks were written or read lately, and when."""
 
     def __attrs_post_init__(self) -> None:
+        self.moving.loss_watchers.append(self._fresh.clear)
         self.builder.watchers.append(lambda build: self._note_fresh(build.row, inf))
 
     async def keep(self, op: KeepFragments) -> KeepReply:
@@ -75,15 +86,66 @@ class Holder:
         missing = [each for each in questions if not each.is_stored]
         if op.is_sparing:
             await all_results(self._spare(op, each) for each in missing if each.other_rows)
-        await self._build(plan, op, [each for each in missing if each.answer != "waits"])
+        missing = [each for each in missing if each.answer != "waits"]
+        await self._admit(plan, op, missing)
+        await self._build(plan, [each for each in missing if each.answer != "no"])
         for each in questions if op.frees else ():
             await self._read_back(each, until)
         await self._confirm(op, [each for each in questions if each.is_stored])
         why = next((each.why for each in questions if each.answer == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
-        return KeepReply(
-            tuple([each.answer for each in questions]), why, share, self.builder.is_full
-        )
+        is_full = self.builder.is_full or any(each.lacks_space for each in questions)
+        return KeepReply(tuple([each.answer for each in questions]), why, share, is_full)
+
+    async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
+        """Take one step of a conversion that may use the last free space."""
+        op = KeepFragments(turn.bucket_id, turn.terms, (turn.file,))
+        plan, builds = self._require_terms(op), self.builder.builds
+        each = self._question(plan, turn.file)
+        if not turn.file.chunks:
+            raise BadRequest("bad_fragment", "The list of the file's chunks is missing.")
+        await self.plans.records.preloader.call(partial(self._look, op, [each]))
+        if each.is_stored:
+            for row in each.other_rows if turn.step == "release" else ():
+                self.moving.look_at(op.bucket_id, row)
+            return KeepReply(("yes",))
+        if each.row not in builds:
+            why = await self.capacity.why_too_large(plan, each.other_rows)
+            fits, uses_reserve = await self.capacity.plan_turn(plan, each.fragment(plan))
+            if why or not fits:
+                return KeepReply(("no",), is_full=True)
+            if turn.step == "build" and each.row not in builds:
+                self.builder.begin(plan, each.row, each.fragment(plan), uses_reserve=uses_reserve)
+        if turn.step == "build":
+            await self._build(plan, [each])
+        return KeepReply(("yes" if each.is_stored else each.answer,))
+
+    async def _admit(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
+        """Begin the conversions for which there is ample space, and refuse the others.
+
+        A lost fragment is always rebuilt, and so is any fragment of a file without redundancy.
+        """
+        view, records, builds = self.plans.view, self.plans.records, self.builder.builds
+        new = [q for q in questions if q.file.chunks and q.row not in builds]
+        if not (new := [each for each in new if op.frees or each.other_rows]):
+            return
+        why = await self.capacity.why_too_large(plan, [r for q in new for r in q.other_rows])
+        free = await records.preloader.call(records.chunks.free_bytes)
+        has_turns = view.protocol.all_speak(FULL_CLUSTERS)
+        for each in new:
+            if why and each.other_rows:
+                each.why = why
+            elif has_turns and not self.capacity.has_ample_space(each.fragment(plan), free):
+                each.why = f"The disk of {spoken_member(view.name)} is too full for new fragments."
+            else:
+                self._find_build(plan, each)
+
+        async def refuse(each: _Question) -> None:
+            reader = FragmentReader(self.builder.readers, (op.bucket_id, each.file.key))
+            if op.frees or await reader.has_spare(each.file.chunks[0]):
+                each.answer, each.lacks_space = "no", True
+
+        await all_results(refuse(each) for each in new if each.why and each.answer != "no")
 
     def _require_terms(self, op: KeepFragments) -> CodePlan:
         plan, view = self.plans.of(op.bucket_id), self.plans.view
@@ -141,7 +203,7 @@ class Holder:
             del self._fresh[next(iter(self._fresh))]
         self._fresh[row] = done, self.builder.readers.clock.seconds()
 
-    async def _build(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
+    async def _build(self, plan: CodePlan, questions: list[_Question]) -> None:
         clock = self.builder.readers.clock
         work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
         for each in questions:
@@ -165,9 +227,8 @@ class Holder:
         if not file.chunks:
             question.answer = "list"
         else:
-            fragment = Fragment(file.key, file.chunks, plan.k, question.index)
             try:
-                return self.builder.begin(plan, question.row, fragment)
+                return self.builder.begin(plan, question.row, question.fragment(plan))
             except DynamoError as error:
                 question.answer, question.why = "no", str(error)
         return None
@@ -184,6 +245,7 @@ class Holder:
         self._require_terms(op)
         for each, is_there in zip(questions, are_there, strict=True):
             if each.answer == "no":
+                self._fresh.pop(each.row, None)
                 self.moving.look_at(op.bucket_id, each.row)
             elif is_there:
                 each.answer = "yes"

@@ -11,7 +11,7 @@ from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.kernel.wire.protocol import CODED_FILES, FULL_CLUSTERS
 
 BUILDS = Lane(4)
 """For requests that make the peer work for a second."""
@@ -62,6 +62,29 @@ class KeepFragments(PeerRequest, frozen=True, tag=100):
 
     def payload_bytes(self) -> int:
         return sum(len(file.key) + (DIGEST_BYTES + 2) * len(file.chunks) for file in self.files)
+
+
+TurnStep = Literal["check", "build", "release"]
+"""`check` asks if the fragment would fit, and `build` works on it. `release` says that all holders
+have theirs, so it is time to try freeing the old ones."""
+
+
+class BuildInTurn(PeerRequest, frozen=True, tag=160):
+    """Ask a holder to spend its last free space on one file (`dynamo.features.codes.turns`).
+
+    The reply is a `KeepReply`, whose `yes` allows nothing to be freed.
+    """
+
+    lane = BUILDS
+    since = FULL_CLUSTERS
+
+    bucket_id: bytes
+    terms: Terms
+    file: CodedFile
+    step: TurnStep
+
+    def payload_bytes(self) -> int:
+        return len(self.file.key) + (DIGEST_BYTES + 2) * len(self.file.chunks)
 
 
 class FindChunks(PeerRequest, frozen=True, tag=101):
@@ -218,6 +241,23 @@ class YesReply(PeerReply, frozen=True, tag=102):
     yes: tuple[bool, ...] = ()
 
 
+class FragmentUsage(msgspec.Struct, frozen=True, array_like=True):
+    """The measured fragments of a bucket on one member, in bytes. A shared chunk counts once."""
+
+    stored: int
+    """All fragments on the disk, including those that wait to be freed."""
+
+    data: int
+    data_stored: int
+    """The data fragments before and after compression."""
+
+    replicas: int
+    """The replicas that the member would keep in their place, before compression."""
+
+    is_exact: bool
+    """False if the figures come from a sample."""
+
+
 class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
     """The large versions that one member owns of a bucket, in bytes."""
 
@@ -238,6 +278,9 @@ class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
 
     is_checking: bool
     """True until the holders that are up have said yes for all its coded versions."""
+
+    usage: FragmentUsage | None = None
+    """None until the member has measured its fragments."""
 
 
 class CodingReply(PeerReply, frozen=True, tag=106):
@@ -281,6 +324,7 @@ MESSAGES = (
     ListFragments,
     ComputeChunk,
     FragmentsLost,
+    BuildInTurn,
     KeepReply,
     FoundReply,
     YesReply,

@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 
@@ -19,11 +20,14 @@ from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.codes.reading import FileLost, FragmentReader
 from dynamo.features.codes.rules.placement import CodePlan
+from dynamo.features.codes.turns import convert
+from dynamo.features.codes.usage import UsageMeter
 from dynamo.features.codes.walking import BATCH, Walk, Walker, worst
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 PAGE_ROWS = 8 * BATCH
@@ -58,6 +62,10 @@ class FragmentMoving(Walker):
     name = "fragments"
 
     builder: Builder
+    meter: UsageMeter
+    loss_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
+    """Called when a chunk on this disk turns out to be damaged or missing."""
+
     _lost: dict[bytes, None] = attrs.field(factory=dict, init=False)
     """The chunks that this node has found damaged or missing, and that nobody else has."""
 
@@ -75,6 +83,8 @@ class FragmentMoving(Walker):
             if len(self._lost) >= LOST_MAX:
                 del self._lost[next(iter(self._lost))]
             self._lost[digest] = None
+            for watcher in self.loss_watchers:
+                watcher()
             for bucket_id in self.walks:  # No index leads from a chunk to its fragment.
                 self.walk_again(bucket_id)
 
@@ -91,7 +101,8 @@ class FragmentMoving(Walker):
 
     async def step(self) -> bool:
         self.builder.drop_unwanted()
-        return await super().step()
+        is_measuring = await self.meter.step()
+        return await super().step() or is_measuring
 
     async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
         records, bucket_id = self.plans.records, walk.plan.bucket_id
@@ -161,15 +172,14 @@ class FragmentMoving(Walker):
                 files[row] = CodedFile(
                     fragment.key, fragment_rows.split_row(row)[0], fragment.chunks
                 )
-        asked = await self.asker.ask(plan, list(files.values()), frees=True)
+        asked = await convert(self.asker, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
             return {}  # This member may have said yes for them since.
-        is_leaving, freed = not plan.ring.has_member(plans.view.name), []
+        freed = []
         for (row, file), verdict in zip(files.items(), asked, strict=True):
             if verdict.word == "kept" and plans.are_members(plan.holders(file.key)):
                 freed.append(row)
-            if not (verdict.word == "lost" and is_leaving):  # Else it could never leave.
-                verdicts[row] = verdict
+            verdicts[row] = _unreadable(plan, file.key) if verdict.word == "lost" else verdict
         if freed:
             await plans.records.submit(partial(_delete_rows, freed), frees_space=True)
         return verdicts
@@ -216,12 +226,13 @@ class FragmentMoving(Walker):
         plans, verdicts = self.plans, {}
         if (away := plans.away(plans.everybody())) and plan.bucket_id in self.walks:
             self.walks[plan.bucket_id].awaited.update(away)
-        if away or plans.view.layout.stage != "steady":
+        is_mixed = not plans.view.protocol.all_speak(FULL_CLUSTERS)
+        if away or (is_mixed and plans.view.layout.stage != "steady"):
             return {}  # Nothing can be purged now, and a walk follows when it can.
         named: dict[str, dict[bytes, Content]] = {}
         for row, fragment in rows.items():
             content = (plan.bucket_id, fragment.key, fragment_rows.split_row(row)[0])
-            named.setdefault(plans.owners(plan, fragment.key)[0], {})[row] = content
+            named.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
 
         async def tell(name: str, contents: dict[bytes, Content]) -> None:
             try:
@@ -231,6 +242,16 @@ class FragmentMoving(Walker):
 
         await all_results(tell(*each) for each in named.items())
         return verdicts
+
+
+def _unreadable(plan: CodePlan, key: bytes) -> Verdict:
+    """Return the verdict on a fragment that must stay, because no new ones can be computed."""
+    name = key.partition(b"\0")[0].decode(errors="replace")
+    return Verdict(
+        "failed",
+        f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. Restore the file "
+        "from a backup, or delete it.",
+    )
 
 
 def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) -> None:

@@ -89,6 +89,13 @@ class Plans(CodedBuckets):
         ring = self.view.ring
         return ring.owners(ring.partition(plan.bucket_id, key), plan.copies)
 
+    def purge_leader(self, plan: CodePlan, key: bytes) -> str:
+        """Return the member that has a key's fragments freed: its first owner that is not being
+        removed."""
+        removed = self.view.layout.removed
+        names = (name for name in self.owners(plan, key) if name not in removed)
+        return next(names, None) or next(iter(plan.holders(key)))
+
     def away(self, names: Iterable[str]) -> list[str]:
         """Return those of the members that do not seem to be up."""
         return [name for name in names if not self.view.is_healthy(name)]

@@ -136,7 +136,9 @@ def _row(code: Json) -> tuple[str, ...]:
 
 def _sizes(code: Json) -> dict[str, str]:
     about = "" if code["exact"] else "~"
-    return {name: about + size(code[f"{name}_bytes"]) for name in ("coded", "waiting", "saved")}
+    sizes = {name: about + size(code[f"{name}_bytes"]) for name in ("coded", "waiting")}
+    saved = "-" * (code["saved_bytes"] < 0) + size(abs(code["saved_bytes"]))
+    return sizes | {"saved": (about if code.get("saved_exact", True) else "~") + saved}
 
 
 def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:

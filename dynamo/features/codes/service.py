@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.features.codes import messages
 from dynamo.features.codes.building import Builder
+from dynamo.features.codes.capacity import Capacity
 from dynamo.features.codes.coding import Coding
 from dynamo.features.codes.downloads import CodedDownloads
 from dynamo.features.codes.finding import Finder
@@ -20,6 +21,7 @@ from dynamo.features.codes.reading import Readers, RecentChunks
 from dynamo.features.codes.rebuilding import Rebuilding
 from dynamo.features.codes.status import CodeStatus
 from dynamo.features.codes.stripes import Stripes
+from dynamo.features.codes.usage import UsageMeter
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -49,12 +51,14 @@ class Codes:
         readers, replica = downloads.readers, kernel.replica
         self.plans, clock = readers.plans, readers.clock
         plans, records = self.plans, kernel.storage.records
-        self.builder = Builder(readers, Stripes(readers), records)
+        self.builder = Builder(readers, Stripes(readers), records, replica.local)
+        meter = UsageMeter(plans, clock)
+        capacity = Capacity(plans, self.builder, meter, kernel.coordinator.bodies)
         self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
         self.rebuilding = Rebuilding(plans, clock)
-        self.moving = FragmentMoving(plans, clock, self.builder)
+        self.moving = FragmentMoving(plans, clock, self.builder, meter)
         self.freeing = Freeing(plans, background.purge_rounds, replica.tombstone_responder)
-        self.holder = Holder(plans, self.builder, self.moving, replica.admission)
+        self.holder = Holder(plans, self.builder, capacity, self.moving, replica.admission)
         self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
         self.status = CodeStatus(
             plans, self.coding, self.rebuilding, self.moving, self.freeing, self.holder
@@ -76,6 +80,7 @@ class Codes:
     def _handlers(self, finder: Finder) -> dict[type[PeerRequest], Handler]:
         compute = self.builder.stripes.compute_for_peer
         return {
+            messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
             messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
             messages.FragmentsLost: self._fragments_lost,
@@ -84,7 +89,7 @@ class Codes:
             messages.FragmentCheck: self.freeing.check,
             messages.FragmentPurge: self.freeing.purge,
             messages.BucketsFreed: self.freeing.are_freed,
-            messages.ReadCoding: self.status.describe_own,
+            messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.describe_own(op)),
             messages.ListFragments: finder.describe,
         }
 

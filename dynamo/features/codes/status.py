@@ -40,8 +40,11 @@ class CodedTotal:
     """The large files of a bucket on all members, in bytes. Each file counts once."""
 
     coded: int
-    stored: int
-    """The size of all fragments of the coded files, once they are where the plan has them."""
+    saved: int
+    """The disk space that replicas of the coded files would take, less that of all fragments."""
+
+    is_measured: bool
+    """False if `saved` is an estimate."""
 
     waiting: int
     is_exact: bool
@@ -63,9 +66,10 @@ class CodeStatus:
     freeing: Freeing
     holder: Holder
 
-    def describe_own(self, op: ReadCoding) -> CodingReply:
+    async def describe_own(self, op: ReadCoding) -> CodingReply:
         """Answer how far this member is."""
-        plans = filter(None, map(self.plans.of, self.plans.watched))
+        plans = list(filter(None, map(self.plans.of, self.plans.watched)))
+        await self.moving.meter.refresh(plans)
         lacks = bool(self.holder.builder.builds)
         return CodingReply(tuple(map(self._describe, plans)), lacks)
 
@@ -80,7 +84,9 @@ class CodeStatus:
         is_counted = total is not None and walk is not None and walk.cursor is None
         is_busy = any(task.is_busy() for task in tasks)
         state = is_counted, is_busy, why, self.rebuilding.is_checking(plan)
-        return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state)
+        measured = self.moving.meter.result(plan)
+        usage = None if measured is None else measured.usage
+        return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
     async def totals(self, plans: Iterable[CodePlan]) -> dict[bytes, CodedTotal]:
         """Return the total of each bucket by id. The part of silent members is estimated."""
@@ -99,7 +105,8 @@ class CodeStatus:
             seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
             totals[plan.bucket_id] = CodedTotal(
                 coded=round(sum(part.coded for part in found) / seen),
-                stored=round(sum(part.stored for part in found) / seen),
+                saved=_saved_bytes(plan, list(found), min(plan.copies, len(ring.hosts)), seen),
+                is_measured=all(part.usage and part.usage.is_exact for part in found),
                 waiting=round(sum(part.waiting for part in found) / seen),
                 is_exact=sum(part.is_counted for part in found) == len(owned),
                 is_busy=any(part.is_busy for part in found),
@@ -122,12 +129,14 @@ class CodeStatus:
     def problems(self) -> Iterator[Problem]:
         """Yield the problems that this member knows of."""
         view = self.plans.view
-        if self.freeing.doubted and (why := self.freeing.why_waiting()):
+        if why := self.freeing.why_waiting():
             yield problems.freeing_waits(host_of(view.name), why)
         for plan in filter(None, map(self.plans.of, self.coding.totals)):
             name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
             if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
                 yield problems.coding_waits(name, total["waiting"], why)
+            if self.moving.asker.full and (why := self.moving.why_waiting(plan.bucket_id)):
+                yield problems.conversion_waits(name, why)
 
     def readings(self) -> Iterator[Gauge]:
         """Yield the metrics of this member, if a bucket has a code."""
@@ -142,3 +151,18 @@ class CodeStatus:
         yield Gauge("large_file_bytes", sizes, ("state",))
         yield Gauge("fragments_built", {(): builder.built}, counter=True)
         yield Gauge("chunks_computed", {(): builder.readers.computed}, counter=True)
+
+
+def _saved_bytes(plan: CodePlan, parts: list[BucketCoding], copies: int, seen: float) -> int:
+    """Return the disk space that erasure coding saves in a bucket.
+
+    The members in `parts` have `seen` of the `copies` records of each file. If one of them has not
+    measured its fragments, the result is calculated from the sizes of the files.
+    """
+    usages = [part.usage for part in parts if part.usage is not None]
+    if len(usages) < len(parts):
+        return round(sum(copies * part.coded - part.stored for part in parts) / seen)
+    compression = sum(u.data_stored for u in usages) / max(sum(u.data for u in usages), 1)
+    # Only the owners that hold a fragment have counted their replica.
+    replicas = sum(u.replicas for u in usages) * max(copies / plan.terms.holders, 1)
+    return round((replicas * compression - sum(u.stored for u in usages)) * copies / seen)

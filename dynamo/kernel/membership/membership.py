@@ -46,7 +46,7 @@ from dynamo.kernel.membership.duplicate_node import has_to_yield
 from dynamo.kernel.membership.handshake import SOON_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
-from dynamo.kernel.membership.layout.progress import FOLLOW_S
+from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.member_notices import MemberEvent, MemberNotices, log_notice
 from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
@@ -468,7 +468,7 @@ class Membership:
         if self.own.is_shut_in:
             return "its TCP connections to most other members fail"
         is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S
-        return "its disk is full or fails" if is_stuck else ""
+        return DISK_BLOCKER if is_stuck else ""
 
     def ask_again(self, name: str) -> None:
         if self.peers.health(name) is PeerHealth.READY:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from functools import partial
+
 import attrs
 
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.storage.records.chunk_references import references
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import Recount, needs_recount
+from dynamo.kernel.storage.records.unused_chunks import in_groups
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -20,7 +25,8 @@ class ChunkSweep(Task):
     It counts their bytes, and deletes those that no record refers to. Chunks that uploads have
     written since the start are kept. The references are counted again from the records before the
     first chunk is deleted, because a row may have got lost, and also if a record was corrupt. If
-    the chunks are `is_doubted`, none is deleted.
+    that count fails, or the chunks are `is_doubted`, none is deleted. Chunks that only a corrupt or
+    lost row has named may be the last copy of a file, so they are set aside.
     """
 
     name = "sweep"
@@ -38,6 +44,9 @@ class ChunkSweep(Task):
     _is_counted: bool = False
     """True once the references were counted again, or that has failed."""
 
+    _has_failed: bool = False
+    """True if a corrupt row has stopped the count. It may name any chunk."""
+
     _unused: list[bytes] = attrs.field(factory=list)
     """Chunks without a reference that wait for the count."""
 
@@ -53,7 +62,8 @@ class ChunkSweep(Task):
         if not names:
             names = await records.chunks.count(self._next)
             self._next += 1
-        unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
+        is_unsure = records.chunks.is_doubted or self._has_failed
+        unused = [] if is_unsure else await records.unreferenced(names)
         unused = [digest for digest in unused if not records.uses.is_used(digest)]
         if unused and not self._is_counted:
             self._unused = unused
@@ -79,11 +89,23 @@ class ChunkSweep(Task):
         try:
             if await records.preloader.call(recount.step):
                 return True
+            for some in in_groups(list(recount.surplus)):
+                await records.remove_chunks(some, partial(self._set_aside, some, recount.surplus))
             await records.submit(recount.correct, frees_space=True)
+            if not recount.is_complete:
+                return True
         except Corrupt:
+            self._has_failed = True
             log.debug("A record is still corrupt, so references are counted after the next start")
         except DynamoError:
             self._recount = None  # Its snapshot may be closed, so the next step begins anew.
             raise
         self._recount, self._is_counted = None, True
         return False
+
+    def _set_aside(self, digests: Sequence[bytes], surplus: Mapping[bytes, int]) -> None:
+        """Set aside the chunks whose references are all surplus. Call this between commits."""
+        records, view = self.records, self.records.engine.view()
+        for digest in digests:
+            if references(view, digest) <= surplus[digest] and not records.uses.is_used(digest):
+                records.chunks.set_aside(digest)

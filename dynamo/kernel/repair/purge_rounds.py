@@ -19,6 +19,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import NotReady, PeerBroke
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.replica.read_dependencies import is_given_up
 from dynamo.kernel.replica.tombstone_responder import ring_of
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
@@ -58,15 +59,20 @@ class PurgeRounds:
     """A member watches only the keys of the last round of each asker, so rounds take turns."""
 
     def names(self) -> list[str]:
-        """Return the members to ask: those of the ring, and those that are about to join it."""
-        names = {member.name for member in self.view.ring.members}
-        joining = [m for m in self.view.members() if m.role == "joining"]
-        names.update(m.name for m in joining if m.liveness in ("alive", "suspect"))
-        return sorted(names)
+        """Return the members to ask: those of both rings, and those that are about to join.
 
-    def why_waiting(self, names: Sequence[str]) -> str:
+        A member that the operator has removed is left out while it is down.
+        """
+        view = self.view
+        rings = filter(None, (view.ring, view.second_ring))
+        names = {member.name for ring in rings for member in ring.members}
+        joining = [m for m in view.members() if m.role == "joining"]
+        names.update(m.name for m in joining if m.liveness in ("alive", "suspect"))
+        return sorted(name for name in names if not is_given_up(view, name))
+
+    def why_waiting(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
-        if self.view.layout.stage != "steady":
+        if needs_steady_ring and self.view.layout.stage != "steady":
             return "the ring is changing"
         away = [name for name in names if not self.view.is_healthy(name)]
         if not away:
@@ -87,6 +93,8 @@ class PurgeRounds:
         Return None if no candidate has passed the first one. Raises the errors of the members.
         """
         async with self._turn:
+            if not set(names).issuperset(self.names()):
+                raise NotReady("The list of members has changed.")
             me, ring, number = self.view.name, ring_of(self.view), self.rng.randrange(ROUNDS)
             checked = await self._ask_all(names, check(me, ring, number, tuple(batch)))
             agreed = _agreed(range(len(batch)), checked)

@@ -134,10 +134,22 @@ class LocalReplica:
         return self._records.chunks.read(digest, start, stop).addErrback(self._unread, digest)
 
     def write_chunk(
-        self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
+        self,
+        digest: bytes,
+        data: bytes,
+        upload: bytes = b"",
+        *,
+        is_verified: bool = False,
+        uses_reserve: bool = False,
     ) -> Deferred[None]:
         self._records.free(self._records.uses.add_upload(digest, upload))
-        write = partial(self._records.chunks.write, digest, data, is_verified=is_verified)
+        write = partial(
+            self._records.chunks.write,
+            digest,
+            data,
+            is_verified=is_verified,
+            uses_reserve=uses_reserve,
+        )
         if any(digest in group for group in self._records.removing):
             # The chunk may be being deleted at this very moment. Write it after that.
             written = self._records.committer.between_commits(lambda: None)

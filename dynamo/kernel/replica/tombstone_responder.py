@@ -12,9 +12,9 @@ every member, and each only after all have answered the one before:
    since the check?
 4. `TombstonePurge`: delete the tombstone.
 
-docs/internals/kernel/tombstones.md explains why that is enough. While the ring changes, the first
-three requests fail, because it is not settled who the members are. They also name the layout that
-they belong to, so a change between two of them ends the attempt.
+docs/internals/kernel/tombstones.md explains why that is enough. The first three requests name their
+layout, so a new layout between two of them ends the attempt. `TombstoneCheck` also fails during a
+ring change, because a member that is being removed may still return with an older version.
 """
 
 from __future__ import annotations
@@ -68,11 +68,13 @@ class TombstoneResponder:
 
     def begin_round(self, sender: str, ring: str, number: int, keys: Sequence[RecordId]) -> None:
         """Begin to answer the first question. Call this before looking at the keys, so that no
-        write can slip in between. Raises `NotReady` while the ring changes."""
+        write can slip in between. Raises `NotReady` if the sender has another layout."""
         self._require_same_ring(ring, len(keys))
         self.records.watches.watch(sender, number, keys)
 
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
+        if self.view.layout.stage != "steady":
+            raise NotReady("The ring is changing.")
         self.begin_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
         looked = purge.can_purge(self.records, op.graves, self.wall_ms())
         return looked.addCallback(lambda clean: control_messages.TombstoneCheckReply(tuple(clean)))
@@ -108,8 +110,6 @@ class TombstoneResponder:
         return control_messages.TombstoneCheckReply((True,) * gone)
 
     def _require_same_ring(self, ring: str, number: int) -> None:
-        if self.view.layout.stage != "steady":
-            raise NotReady("The ring is changing.")
         if ring != ring_of(self.view):
             raise NotReady("This node has another list of members.")
         if self.view.min_layout < self.view.layout.version:

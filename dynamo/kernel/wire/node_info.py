@@ -29,6 +29,10 @@ class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
     bytes_per_day: int | None = None
     """The pace at which the disk fills (`dynamo.ops.room.rules`). None if not known."""
 
+    inodes: int = 0
+    inodes_free: int = 0
+    """Each chunk takes one inode. Both are 0 if the file system has no such limit."""
+
 
 class NodeInfo(msgspec.Struct, frozen=True):
     """The body of `GET /peer/hello`, in JSON.

@@ -49,6 +49,9 @@ REDUNDANCY_REPORTS = 6
 """A member reports which partitions it holds completely, and scrubs on request. This is release
 0.5.0."""
 
+FULL_CLUSTERS = REDUNDANCY_REPORTS
+"""Fragments are freed during a ring change, and holders with little free space convert in turn."""
+
 SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
 """The oldest and the newest version that this release speaks."""
 

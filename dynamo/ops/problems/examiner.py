@@ -148,6 +148,8 @@ class Examiner:
             pace_known_s=pace.known_s if pace else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
             free=free,
+            inodes=space.inodes if space else 0,
+            inodes_free=space.inodes_free if space else 0,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
             restored=health.restored,
             damaged=corruption_repair.progress()[1],

@@ -14,6 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
@@ -33,8 +34,16 @@ log = make_logger()
 
 
 def usable_bytes(space: DiskSpace) -> int:
-    """Return the bytes that new copies can take. A node keeps a reserve for deletes."""
-    return max(space.free - RESERVE_BYTES, 0)
+    """Return the bytes that new replicas can take. A node keeps a reserve for deletes.
+
+    A free inode holds one chunk at most. Once half of the inodes are used, it is expected to hold
+    as much as the used ones do.
+    """
+    free, used = max(space.free - RESERVE_BYTES, 0), space.inodes - space.inodes_free
+    if not space.inodes:
+        return free
+    each = (space.size - space.free) // used if used > space.inodes_free else CHUNK_BYTES
+    return min(free, space.inodes_free * min(each, CHUNK_BYTES))
 
 
 @attrs.define(eq=False)

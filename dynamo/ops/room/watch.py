@@ -172,6 +172,9 @@ class RoomWatch:
         if space is not None:
             yield Gauge("disk_size_bytes", {(): space.size})
             yield Gauge("disk_free_bytes", {(): usable_bytes(space)})
+            if space.inodes:
+                yield Gauge("disk_inodes", {(): space.inodes})
+                yield Gauge("disk_free_inodes", {(): space.inodes_free})
             if space.bytes_per_day is not None:
                 yield Gauge("disk_growth_bytes_per_day", {(): space.bytes_per_day})
         metered = self._largest[:METERED_MAX]

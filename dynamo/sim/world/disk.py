@@ -143,15 +143,16 @@ class SimulatedDrive:
         """Return True until the node that opened the drive has stopped completely or died."""
         return self._disk is not None and not self._disk.closed
 
-    def room(self) -> int | None:
+    def room(self, uses_reserve: bool = False) -> int | None:
         """Return how many more bytes fit, or None if the drive is unlimited. The result is -1 if
-        it is full."""
+        it is full. The reserve for conversions is a quarter on top of `bytes_max`."""
         if self.full:
             self.counts["refused"] += 1
             return -1
         if self.bytes_max is None:
             return None
-        return max(0, self.bytes_max - self._store.bytes_used() - self._shelves.bytes_used)
+        size = self.bytes_max + (self.bytes_max // 4 if uses_reserve else 0)
+        return max(0, size - self._store.bytes_used() - self._shelves.bytes_used)
 
     # Sudden ends of the node.
 

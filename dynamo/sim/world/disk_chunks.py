@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.chunks import verify
+from dynamo.kernel.storage.disk.chunks import ChunkSize, verify
 from dynamo.kernel.storage.disk.disk import CHUNK_THREADS
 from dynamo.sim.world.disk_timing import Process
 
@@ -164,7 +164,7 @@ class SimChunks:
     """A simulated drive keeps each chunk as it is."""
 
     def __init__(
-        self, shelves: ChunkFiles, process: Process, room: Callable[[], int | None]
+        self, shelves: ChunkFiles, process: Process, room: Callable[[bool], int | None]
     ) -> None:
         self._shelves = shelves
         self._process = process
@@ -184,8 +184,18 @@ class SimChunks:
         self._stopped: Deferred[None] | None = None
         shelves.temps.clear()
 
-    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
-        return self._give(self._write(digest, data))
+    def write(
+        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+    ) -> Deferred[None]:
+        return self._give(self._write(digest, data, uses_reserve))
+
+    def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
+        room = self._room(uses_reserve)
+        return None if room is None else max(room, 0)
+
+    def measure(self, digest: bytes) -> ChunkSize:
+        size = len(self._shelves.live.get(digest, b""))
+        return ChunkSize(size, size)
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._give(self._read(digest, start, stop))
@@ -220,20 +230,20 @@ class SimChunks:
 
     # The work of the threads.
 
-    def _write(self, digest: bytes, data: bytes) -> Call:
+    def _write(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
         verify(digest, data)
         if self._shelves.live.get(digest) != data:
-            self._check_room(len(data))
-            yield from self._place(digest, data)
+            self._check_room(len(data), uses_reserve)
+            yield from self._place(digest, data, uses_reserve)
         yield from self._sync(digest[0])
 
-    def _place(self, digest: bytes, data: bytes) -> Call:
+    def _place(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
         """Store the bytes under their name, all or none."""
         temp, temps = f"{digest.hex()}.{next(self._temps)}", self._shelves.temps
         temps[temp] = False
         yield self._process.pace.draw()
         try:
-            self._check_room(len(data))
+            self._check_room(len(data), uses_reserve)
         except StorageFull:
             del temps[temp]
             raise
@@ -270,8 +280,8 @@ class SimChunks:
         yield self._process.pace.draw()
         return sorted(digest for digest in self._shelves.live if digest[0] == first)
 
-    def _check_room(self, size: int) -> None:
-        room = self._room()
+    def _check_room(self, size: int, uses_reserve: bool) -> None:
+        room = self._room(uses_reserve)
         if room is not None and room < size:
             raise StorageFull
 

@@ -134,7 +134,7 @@ def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.Mo
     (total,) = cluster.run(
         codes.status.totals(walk.plan for walk in codes.coding.walks.values())
     ).values()
-    assert (total.coded, total.stored, total.waiting, total.is_exact) == (2400, 4800, 0, True)
+    assert (total.coded, total.saved, total.waiting, total.is_exact) == (2400, 2400, 0, True)
 
 
 def test_replaced_and_deleted_files_free_their_room() -> None:

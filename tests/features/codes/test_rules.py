@@ -149,12 +149,18 @@ def test_a_member_leaves_only_after_its_fragments() -> None:
     assert spare(cluster, staying) == 2
 
 
-def test_a_member_does_not_stay_for_what_nobody_can_read() -> None:
+def test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted() -> None:
     cluster = stored()
     leaving, *staying = cluster.ranking("k")
     cluster.replace_disks(*staying[2:])
     cluster.change(*staying)
-    cluster.work("moving", at=[leaving])
+    for _ in range(3):
+        cluster.work("moving", at=[leaving])
+    assert "'k' in bucket 'b'" in cluster.nodes[leaving].codes.moving.why_staying()
+    cluster.delete(leaving, "k")
+    cluster.work()
+    cluster.pass_time(30)
+    cluster.work()
     assert not cluster.nodes[leaving].codes.moving.why_staying()
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import spoken_size
 
 
@@ -15,7 +15,16 @@ def coding_waits(bucket: str, size: int, why: str) -> Problem:
     return Problem("coding_waits", "note", bucket, says, means)
 
 
+def conversion_waits(bucket: str, why: str) -> Problem:
+    """Return the problem of fragments that cannot be converted or moved for lack of space."""
+    says = f"The erasure-coded files in bucket {bucket!r} cannot get their new fragments. {why}"
+    means = "They keep their present fragments. Those of a removed node are not replaced yet."
+    do = Remedy("Delete files, or add a disk or a node. The conversion then resumes by itself.")
+    return Problem("conversion_waits", "warn", bucket, says, means, (do,))
+
+
 def freeing_waits(node: str, why: str) -> Problem:
     """Return the problem of deleted and replaced files whose fragments cannot go now."""
-    says = f"Deleted and replaced files that were coded still take their room: {why}."
-    return Problem("freeing_waits", "note", node, says, "It is freed by itself afterwards.")
+    says = f"The fragments of deleted files and buckets still take disk space: {why}."
+    do = Remedy("Start any node that is down. If it is gone for good, remove it from the ring.")
+    return Problem("freeing_waits", "note", node, says, "The space is freed afterwards.", (do,))

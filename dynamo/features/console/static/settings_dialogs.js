@@ -227,7 +227,7 @@ export function code(bucket, changed) {
       ${trial.needsForce ? html`<label class="choice"><input type="checkbox" name="force"><span><b>I accept the risk</b></span></label>` : nothing}`;
   };
   const effect = ({state}) => {
-    if (state === "off") return `They get their full copies back in the background, which takes about ${size(present.saved_bytes)} more on the disks.`;
+    if (state === "off") return `They get their full copies back in the background, which takes about ${size(Math.max(present.saved_bytes, 0))} more on the disks.`;
     if (trial.told?.in_use === "off") return "They keep or get full copies until the cluster has the nodes for a code.";
     return "The large ones are coded in the background, and keep what they have until all fragments are safe. If more nodes are lost than the code survives, far more files are gone than with full copies.";
   };

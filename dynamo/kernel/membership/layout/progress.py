@@ -32,6 +32,9 @@ layout and end its older requests."""
 ASK_S = 2.0
 """Seconds between two questions to a member that holds a layout up, for each 100 members."""
 
+DISK_BLOCKER = "its disk is full or fails"
+"""The blocker of a member that is reachable, but cannot store new files."""
+
 log = make_logger()
 
 
@@ -244,7 +247,9 @@ class LayoutProgress:
         follows = frozenset(
             n
             for n in layout.names()
-            if self.is_awaited(layout, n) or (going and self.acked_layout(n) >= layout.version)
+            if self.is_awaited(layout, n)
+            or (going and self.acked_layout(n) >= layout.version)
+            or self._follows_while_full(layout, n)
         )
         # The result is kept for the same reason as in `_untaken`.
         case = (layout.version, self._host.copy_counts(), follows)
@@ -258,6 +263,19 @@ class LayoutProgress:
             )
             self._left_behind_of = case, behind
         return self._left_behind_of[1]
+
+    def _follows_while_full(self, layout: Layout, name: str) -> bool:
+        """Return True if a member has stored this layout although its disk is full, and the switch
+        need not wait for it to get free space.
+
+        That is so if it has all its data. It is also so if the change adds capacity and takes no
+        live replica away: the member can free space only after the switch, and catches up then.
+        """
+        if self._host.blocker(name) != DISK_BLOCKER or self.acked_layout(name) < layout.version:
+            return False
+        names = layout.names()
+        grows = not all(map(layout.in_ring, names)) and not any(map(layout.leaves_by_itself, names))
+        return grows or self.synced_layout(name) >= layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if no member lacks anything for the next step."""
@@ -283,8 +301,9 @@ class LayoutProgress:
         names, copy_counts = layout.names(), self._host.copy_counts()
         synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
         there = frozenset([n for n in names if self.is_awaited(layout, n)])
+        full = frozenset([n for n in names if self._follows_while_full(layout, n)])
         # Comparing two rings is slow, so the result is kept until one of these values changes.
-        case = (layout.version, copy_counts, synced, there)
+        case = (layout.version, copy_counts, synced, there, full)
         if self._untaken_of[0] != case:
             missed = owners_without_data(
                 mine.ring,
@@ -293,6 +312,7 @@ class LayoutProgress:
                 removed=layout.removed,
                 there=there.__contains__,
                 synced=synced.__contains__,
+                full=full,
             )
             self._untaken_of = case, missed
         return self._untaken_of[1]

@@ -102,18 +102,23 @@ def owners_without_data(
     removed: Collection[str],
     there: Callable[[str], bool],
     synced: Callable[[str], bool],
+    full: Collection[str] = (),
 ) -> tuple[str, ...]:
     """Return the new owners of a partition whose data none of them has pulled yet, or ().
 
     `removed` has the members that are gone for good if they are down. `there(name)` is True unless
     the member is known to be down. `synced(name)` is True if the member has all data for the new
     ring. A partition is ignored if all of its present owners are gone for good.
+
+    `full` has the members that are up, but can pull nothing before the switch. A partition is also
+    ignored if its surviving owners are all among them and all remain owners.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
         old, new = ring.owners(partition, copies), coming.owners(partition, copies)
         if set(new) == set(old) or any(synced(name) for name in new):
             continue
-        if any(name not in removed or there(name) for name in old):
+        surviving = [name for name in old if name not in removed or there(name)]
+        if not all(name in full and name in new for name in surviving):
             return new
     return ()
 

@@ -71,6 +71,15 @@ def content_of(digest: bytes, stored: bytes) -> bytes:
     return _unpack(stored, bounds) if bounds else stored
 
 
+def content_bytes(handle: int, digest: bytes) -> int:
+    """Return the length of the chunk in an open file, before compression. Raises `OSError`."""
+    bounds, _ = _table(digest, os.pread(handle, _HEAD_BYTES_MAX, 0))
+    if not bounds:
+        return os.fstat(handle).st_size
+    last = os.pread(handle, bounds[-1] - bounds[-2], bounds[-2])
+    return (len(bounds) - 2) * BLOCK_BYTES + len(_unpack(last, [0, len(last)]))
+
+
 def note_checksums(file: int | str, digest: bytes, data: bytes) -> None:
     """Give a plain file the checksums of its verified bytes, if the file system keeps them."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":

@@ -26,7 +26,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from blake3 import blake3
 from twisted.internet.defer import Deferred, succeed
@@ -62,6 +62,13 @@ def verify(digest: bytes, data: bytes) -> bytes:
     return data
 
 
+class ChunkSize(NamedTuple):
+    """The bytes of a chunk on the disk, and before compression."""
+
+    stored: int = 0
+    content: int = 0
+
+
 class Chunks(Protocol):
     """The interface of a chunk store.
 
@@ -76,12 +83,21 @@ class Chunks(Protocol):
     before_compressing: Callable[[], Deferred[None]] | None
     """If this is set, new chunks may be compressed. It is awaited before the first one is."""
 
-    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
+    def write(
+        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+    ) -> Deferred[None]:
         """Store a chunk durably, if it is not there yet.
 
         The Deferred fails with `Corrupt` if `data` does not match `digest`, and with `StorageFull`
         if there is no room. `is_verified` says that the caller has computed one from the other.
+        `uses_reserve` allows half of the reserved space, for work that frees at least as much.
         """
+
+    def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
+        """Return how many bytes `write` can still store, or None if no limit is known. Blocks."""
+
+    def measure(self, digest: bytes) -> ChunkSize:
+        """Return the size of a chunk, or zeros if it is missing or unreadable. Blocks."""
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         """Return the bytes of a chunk, or those from `start` up to `stop`.
@@ -223,8 +239,10 @@ class FileChunks:
                 if (digest := _named_by(name)) is not None and not self.has(digest):
                     os.rename(os.path.join(self._unclaimed, name), self._path(digest))
 
-    def write(self, digest: bytes, data: bytes, *, is_verified: bool = False) -> Deferred[None]:
-        write = partial(self._write, digest, data, is_verified)
+    def write(
+        self, digest: bytes, data: bytes, *, is_verified: bool = False, uses_reserve: bool = False
+    ) -> Deferred[None]:
+        write = partial(self._write, digest, data, is_verified, uses_reserve)
         if self.before_compressing is None or self._compresses:
             return self._run(write)
         begun = Deferred.fromCoroutine(self._begin_compressing(digest, data))
@@ -283,33 +301,47 @@ class FileChunks:
     def bytes_used(self) -> int:
         return self._used
 
-    def _write(self, digest: bytes, data: bytes, is_verified: bool) -> None:
+    def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
+        try:
+            return max(bytes_free(self._directory) - self._kept_free(uses_reserve), 0)
+        except OSError:
+            return None  # The next write reports the fault.
+
+    def measure(self, digest: bytes) -> ChunkSize:
+        with suppress(OSError), open(self._path(digest), "rb", buffering=0) as file:
+            handle = file.fileno()
+            return ChunkSize(os.fstat(handle).st_size, chunk_files.content_bytes(handle, digest))
+        return ChunkSize()
+
+    def _write(self, digest: bytes, data: bytes, is_verified: bool, uses_reserve: bool) -> None:
         if not is_verified:
             verify(digest, data)
         try:
             self.folders.check()
             try:
-                self._store(digest, data)
+                self._store(digest, data, uses_reserve)
             except FileNotFoundError:
                 self.folders.restore()
-                self._store(digest, data)
+                self._store(digest, data, uses_reserve)
             self.folders.wait_until_durable()
         except OSError as error:
             raise _write_fault(error) from error
 
-    def _store(self, digest: bytes, data: bytes) -> None:
+    def _store(self, digest: bytes, data: bytes, uses_reserve: bool) -> None:
         shelf = self._shelves[digest[0]]
         if not _holds(self._path(digest), digest, data):
-            self._place(shelf, digest, data)
+            self._place(shelf, digest, data, uses_reserve)
         self.syncs.measure(shelf.sync)
 
-    def _place(self, shelf: _ChunkDirectory, digest: bytes, data: bytes) -> None:
+    def _place(
+        self, shelf: _ChunkDirectory, digest: bytes, data: bytes, uses_reserve: bool
+    ) -> None:
         """Write the chunk's file, complete or not at all."""
         path = self._path(digest)
         temp = os.path.join(self._temp, f"{os.path.basename(path)}.{next(self._numbers)}")
         compressed = chunk_files.compress(digest, data) if self._compresses else None
         stored = compressed or data
-        self._check_room(len(stored))
+        self._check_room(len(stored), self._kept_free(uses_reserve))
         try:
             write_durably(temp, stored)
             if compressed is None:
@@ -333,6 +365,7 @@ class FileChunks:
                 with self._shelves[digest[0]].naming:
                     return self._verify_or_set_aside(digest, path)[start:stop]
         except FileNotFoundError:
+            self.folders.check()  # A disk that is not mounted cannot tell what it has.
             raise MissingChunks((digest,)) from None
         except OSError as error:
             if error.errno in BAD_SECTOR:
@@ -363,8 +396,11 @@ class FileChunks:
             raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
         return sorted(digest for digest in found if digest is not None)
 
-    def _check_room(self, size: int) -> None:
-        if self._reserve_bytes and bytes_free(self._directory) - size < self._reserve_bytes:
+    def _kept_free(self, uses_reserve: bool) -> int:
+        return self._reserve_bytes // 2 if uses_reserve else self._reserve_bytes
+
+    def _check_room(self, size: int, kept_free: int) -> None:
+        if kept_free and bytes_free(self._directory) - size < kept_free:
             raise StorageFull
 
     def check(self, size: int = 1) -> None:

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.python.failure import Failure
 
@@ -152,7 +153,9 @@ class LocalDisk:
         """Return the space of the fuller disk, if the store and the chunks have one each."""
         paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
         spaces = [disk_space(path) for path in paths if os.path.isdir(path)]
-        return min(spaces or [disk_space(self._where)], key=lambda space: space.free)
+        spaces = spaces or [disk_space(self._where)]
+        fuller, chunks = min(spaces, key=lambda space: space.free), spaces[-1]
+        return replace(fuller, inodes=chunks.inodes, inodes_free=chunks.inodes_free)
 
     def _write_label(self) -> None:
         if self._labeller is not None:

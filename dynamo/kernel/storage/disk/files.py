@@ -91,7 +91,8 @@ def disk_space(path: str) -> DiskSpace:
     """Return the size of this file system, and how much an unprivileged process can still use."""
     disk = os.statvfs(path)
     size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-    return DiskSpace(size, free, _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}")
+    name = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
+    return DiskSpace(size, free, name, inodes=disk.f_files, inodes_free=disk.f_favail)
 
 
 @cache

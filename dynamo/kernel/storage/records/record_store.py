@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock, succeed
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
+from dynamo.errors import Corrupt, DynamoError, NoSuchBucket, StorageFull
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, Version, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
@@ -241,7 +241,15 @@ class RecordStore(RecordReader):
                     outcomes.append(error)
             return outcomes
 
-        return self.submit(job, frees_space=False, writes=len(many))
+        merged = self.submit(job, frees_space=False, writes=len(many))
+        return merged.addErrback(self._merge_deletes, many) if is_pulled else merged
+
+    def _merge_deletes(self, failure: Failure, many: Sequence[Merging]) -> Deferred[Any]:
+        """Store the tombstones of a batch that a full disk has refused, because they free space."""
+        failure.trap(StorageFull)
+        deletes = [one for one in many if one[2].is_tombstone()]
+        merged = Deferred.fromCoroutine(self._merge_each(deletes, is_pulled=True))
+        return merged if len(deletes) == len(many) else merged.addCallback(lambda _: failure)
 
     async def _merge_each(
         self, many: Sequence[Merging], is_pulled: bool

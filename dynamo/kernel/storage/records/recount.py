@@ -4,15 +4,20 @@ Nobody knows which chunks a corrupt record named. So their references stay count
 recount the chunks would never be freed. `Recount` reads all records of a snapshot, and finds by how
 much the stored numbers were wrong there. A commit changes a record and these numbers together, so
 the error stays the same while others write. In the end it is subtracted.
+
+A disk has millions of chunks, so their counts do not fit in memory. The first pass only adds up the
+digests in each of 65,536 ranges, once from the records and once from the stored counts. Digests are
+hashes, so equal sums mean equal counts. Further passes count the chunks of the ranges that differ,
+a bounded number at a time.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from itertools import islice
+from collections.abc import Collection, Generator, Iterator
 
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.records import (
     actor_epochs,
     bucket_sizes,
@@ -27,6 +32,15 @@ from dynamo.kernel.storage.row_codec import FRAGMENT, RECORD_ROWS
 
 ROWS = 1000
 """Rows that one step reads. This takes some milliseconds."""
+
+CHUNKS_PER_ROW = 10
+"""So many references in a row cost about as much as another row."""
+
+COUNTED_MAX = 100_000
+"""Chunks that one pass counts individually. Each takes about 130 bytes."""
+
+RANGE_BYTES = 2
+"""The length of the prefix that the digests of one range share."""
 
 
 def needs_recount(view: View) -> bool:
@@ -45,50 +59,101 @@ class Recount:
     def __init__(self, snapshot: View) -> None:
         self._snapshot = snapshot
         self._request = snapshot.get("meta", actor_epochs.DOUBTFUL)
-        self._rows = ((t, *row) for t in RECORD_ROWS for row in snapshot.scan(t, b""))
-        self._fragments = snapshot.scan(fragment_rows.FRAGMENTS, b"")
-        self._surplus: Counter[bytes] = Counter()
-        """For each chunk, by how much its stored count is too high."""
+        self.surplus: dict[bytes, int] = {}
+        """The chunks that `correct` changes next, and by how much each count is too high."""
+        self.is_complete = False
+        """True if the next `correct` is the last one."""
+        self._work = self._compare()
         self._ranges = row_keys.Ranges()
         self._found: dict[bytes, BucketSize] = {}
         """The sizes of the records that were read so far."""
 
     def step(self) -> bool:
-        """Read some records, in any thread. Return False if none is left.
+        """Read some rows, in any thread. Return False when it is time to commit `correct`.
 
         Raises `Corrupt` if a record is corrupt. Its chunks would otherwise be freed as unused.
         """
-        seen = 0
-        for table, row, data in islice(self._rows, ROWS):
-            seen += 1
-            if not data:
-                self._ranges.add(row)  # A marker row has no record.
-                continue
-            record = RECORD_ROWS[table].decode(row, data)
-            self._surplus.subtract(record.chunk_digests())
-            if table == "records":
-                base, rest = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
-                bucket_sizes.count_change(self._found, base, rest, EMPTY, record)
-        for row, data in islice(self._fragments, ROWS - seen):
-            seen += 1
-            self._surplus.subtract(set(FRAGMENT.decode(row, data).own_chunks))
-        if seen:
-            return True
-        for number in chunk_references.list_numbers(self._snapshot):
-            for group in chunk_references.counted_groups(self._snapshot, number):
-                self._surplus.subtract(group)
-        for row, _ in proposal_rows.walk(self._snapshot):
-            proposal = proposal_rows.read_row(self._snapshot, row)
-            self._surplus.subtract(() if proposal is None else proposal.record.chunk_digests())
-        for digest, _ in self._snapshot.scan("refs", b""):
-            self._surplus[digest] += chunk_references.references(self._snapshot, digest)
+        rows = 0
+        for chunks in self._work:
+            if chunks is None:
+                return False
+            rows += 1 + chunks // CHUNKS_PER_ROW
+            if rows >= ROWS:
+                return True
         return False
 
+    def _compare(self) -> Iterator[int | None]:
+        """Do all passes. Yield the number of chunks in each row, and None if `surplus` is full."""
+        for prefixes in (yield from self._find_wrong_ranges()):
+            counts: dict[bytes, Counter[bytes]] = {prefix: Counter() for prefix in prefixes}
+            for digests in self._references(counts_sizes=False):
+                for digest in digests:
+                    if (count := counts.get(digest[:RANGE_BYTES])) is not None:
+                        count[digest] -= 1
+                yield len(digests)
+            for prefix, count in counts.items():
+                yield from self._note_surplus(prefix, count)
+        self.is_complete = True
+
+    def _find_wrong_ranges(self) -> Generator[int, None, list[list[bytes]]]:
+        """Return the prefixes of the ranges with wrong counts, grouped into passes."""
+        sums, sizes = Counter[bytes](), Counter[bytes]()
+        for digests in self._references(counts_sizes=True):
+            for digest in digests:
+                prefix = digest[:RANGE_BYTES]
+                sums[prefix] -= int.from_bytes(digest) + 1
+                sizes[prefix] += 1
+            yield len(digests)
+        for digest, _ in self._snapshot.scan("refs", b""):
+            stored = chunk_references.references(self._snapshot, digest)
+            sums[digest[:RANGE_BYTES]] += stored * (int.from_bytes(digest) + 1)
+            yield 1
+        passes, size = list[list[bytes]](), 0
+        for prefix in sorted(prefix for prefix, total in sums.items() if total):
+            if not passes or size + sizes[prefix] > COUNTED_MAX:
+                passes.append([])
+                size = 0
+            passes[-1].append(prefix)
+            size += sizes[prefix] + 2  # A range itself takes as much memory as two chunks.
+        return passes
+
+    def _note_surplus(self, prefix: bytes, count: Counter[bytes]) -> Iterator[int | None]:
+        for digest, _ in self._snapshot.scan("refs", prefix, after_prefix(prefix)):
+            count[digest] += chunk_references.references(self._snapshot, digest)
+            yield 1
+        self.surplus.update(sorted(item for item in count.items() if item[1]))
+        count.clear()
+        if len(self.surplus) >= chunk_references.AT_ONCE:
+            yield None
+            self.surplus = {}
+
+    def _references(self, *, counts_sizes: bool) -> Iterator[Collection[bytes]]:
+        """Yield the chunks of each record, fragment, pending list and proposal."""
+        snapshot = self._snapshot
+        for table, codec in RECORD_ROWS.items():
+            for row, data in snapshot.scan(table, b""):
+                record = codec.decode(row, data) if data else EMPTY
+                if counts_sizes and not data:
+                    self._ranges.add(row)  # A marker row has no record.
+                elif counts_sizes and table == "records":
+                    base, rest = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
+                    bucket_sizes.count_change(self._found, base, rest, EMPTY, record)
+                yield record.chunk_digests()
+        for row, data in snapshot.scan(fragment_rows.FRAGMENTS, b""):
+            yield set(FRAGMENT.decode(row, data).own_chunks)
+        for number in chunk_references.list_numbers(snapshot):
+            yield from chunk_references.counted_groups(snapshot, number)
+        for row, _ in proposal_rows.walk(snapshot):
+            proposal = proposal_rows.read_row(snapshot, row)
+            yield () if proposal is None else proposal.record.chunk_digests()
+
     def correct(self, txn: Transaction, effects: CommitEffects) -> None:
-        """Correct the stored numbers, inside a job."""
-        for digest, surplus in sorted(self._surplus.items()):
-            if surplus and not chunk_references.change_references(txn, digest, -surplus):
+        """Correct the counts in `surplus`, inside a job. The last call also corrects the sizes."""
+        for digest, surplus in self.surplus.items():
+            if not chunk_references.change_references(txn, digest, -surplus):
                 effects.unused.append(digest)
+        if not self.is_complete:
+            return
         stored = bucket_sizes.read_sizes(self._snapshot)
         bucket_sizes.make_totals_agree(txn, self._snapshot)
         found = self._by_bucket()

@@ -60,6 +60,14 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
 def _room_problems(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
     make_room = Remedy("Make room, or add a disk or a node.", f"df -h '{disk.where}'")
+    inodes = ""
+    if disk.inodes_free < LOW_SHARE * disk.inodes:
+        inodes = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
+        make_room = Remedy(
+            "Each chunk of a file takes one inode. Delete files, add a disk or a node, or move the "
+            "data to a file system with more inodes, such as XFS.",
+            f"df -i '{disk.where}'",
+        )
     if disk.limit:
         means = f"{disk.limit} {me} stores no new files. It still reads and deletes."
         more = Remedy(
@@ -74,9 +82,10 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{me} stores no new files{' on it' * disk.is_listed}. It still reads and deletes, "
             "because it has reserved room for that."
         )
-        says = f"{_the_disk(disk, me)} is full."
+        says = f"{_the_disk(disk, me)} is full.{inodes}"
         yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
     elif says := _early_warning(disk, me):
+        says += inodes
         yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
 
 

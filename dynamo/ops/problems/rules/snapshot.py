@@ -171,6 +171,10 @@ class DiskState:
     free: int = 0
     """Bytes that new copies can take."""
 
+    inodes: int = 0
+    inodes_free: int = 0
+    """Both are 0 if the file system does not limit the number of files."""
+
     stored: int = 0
     """Bytes of this node's copies."""
 

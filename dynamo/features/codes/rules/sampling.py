@@ -1,0 +1,35 @@
+"""A uniform sample of distinct chunks, in bounded memory."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+import attrs
+
+SAMPLE_MAX = 4096
+"""Chunks that a sample keeps. Sums over more chunks are estimates, good to a few percent."""
+
+T = TypeVar("T")
+
+
+@attrs.define
+class ChunkSample(Generic[T]):
+    """Keeps the chunks whose digest is a multiple of `weight`, each with a value.
+
+    The digest alone decides, so a chunk counts once however many files share it.
+    """
+
+    values: dict[bytes, T] = attrs.field(factory=dict)
+    weight: int = 1
+    """The number of chunks that each kept one stands for."""
+
+    def add(self, digest: bytes, value: T) -> None:
+        """Offer a chunk. If it was offered before, it keeps its first value."""
+        if self._is_kept(digest):
+            self.values.setdefault(digest, value)
+        while len(self.values) > SAMPLE_MAX:
+            self.weight *= 2
+            self.values = {d: kept for d, kept in self.values.items() if self._is_kept(d)}
+
+    def _is_kept(self, digest: bytes) -> bool:
+        return int.from_bytes(digest) % self.weight == 0

@@ -1,0 +1,48 @@
+"""Measured sizes, the reserve, and deletes on a full disk."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import succeed
+
+from dynamo.errors import StorageFull
+from dynamo.kernel.storage.disk import chunks as chunk_store
+from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.runtime.worker_threads import run_here
+from tests.support.disk import BUCKET_ID, Disk, draft, now
+
+
+def test_a_compressed_chunk_is_measured_on_the_disk_and_before_compression(tmp_path: Path) -> None:
+    chunks, data = FileChunks(tmp_path, run_here), b"text " * 30_001
+    chunks.before_compressing = lambda: succeed(None)
+    now(chunks.write(digest_of(data), data))
+    (file,) = tmp_path.glob("??/*")
+    assert file.stat().st_size < 1000
+    assert chunks.measure(digest_of(data)) == (file.stat().st_size, len(data))
+
+
+def test_a_conversion_may_use_half_of_the_reserve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunk_store, "bytes_free", lambda path: 100)
+    chunks = FileChunks(tmp_path, run_here, reserve_bytes=100)
+    assert (chunks.free_bytes(), chunks.free_bytes(uses_reserve=True)) == (0, 50)
+    now(chunks.write(digest_of(bytes(50)), bytes(50), uses_reserve=True))
+    for size, uses_reserve in ((1, False), (51, True)):
+        with pytest.raises(StorageFull):
+            now(chunks.write(digest_of(bytes(size)), bytes(size), uses_reserve=uses_reserve))
+
+
+def test_a_full_disk_takes_the_deletes_that_it_has_missed() -> None:
+    disk, other = Disk(), Disk()
+    disk.chunk(b"content")
+    stored = other.put(b"k", draft("1", b"", other.chunk(b"content")))
+    now(disk.records.merge(BUCKET_ID, b"k", stored))
+    pulled = {b"k": other.put(b"k", None), b"new": other.put(b"new", draft("2", bytes(500)))}
+    disk.engine.bytes_max = 0
+    many = [(BUCKET_ID, key, record, False) for key, record in pulled.items()]
+    with pytest.raises(StorageFull):
+        now(disk.records.merge_all(many, is_pulled=True))
+    assert not disk.chunks.stored
