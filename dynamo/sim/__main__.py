@@ -12,6 +12,7 @@ from typing import NoReturn
 
 from dynamo.sim import run as running
 from dynamo.sim.node_logs import silence
+from dynamo.sim.operator import plan as operator_plan
 from dynamo.sim.report import Report, SeedProgress, failure, summary
 from dynamo.sim.seed_workers import Crash, over_seeds
 from dynamo.sim.shrink import Shrinker, from_json, in_words, to_json
@@ -25,6 +26,7 @@ RUNS = {
     "": (running.plan, running.run_seed),
     "--retries": (running.plan_with_retries, running.run_seed_with_retries),
     "--codes": (running.plan_with_codes, running.run_seed_with_codes),
+    "--operator": (operator_plan.draw, running.run_seed_with_operator),
 }
 """For each option that chooses a kind of run, the functions that draw and run a seed."""
 
@@ -52,6 +54,8 @@ def main(arguments: Sequence[str]) -> int:
     silence()
     draw = RUNS[given.flag][0]
     plan = _plan(parser, given.plan) if given.plan is not None else draw(given.seed)
+    if plan.operator_buckets:
+        given.flag = "--operator"
     if given.shrink:
         return _shrink(plan, given.out or f"seed-{plan.seed}.json", given.runs)
     return _story(plan, traced=given.trace, flag=given.flag)
@@ -69,6 +73,7 @@ def _arguments() -> _Parser:
     for flag, runs in (
         ("--retries", "that are full of retries"),
         ("--codes", "with erasure codes"),
+        ("--operator", "in which an operator changes a failing cluster"),
     ):
         kinds.add_argument(
             flag,

@@ -12,8 +12,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from dynamo.sim.faults import faults
+from dynamo.sim.operator import plan as operator_plan
+from dynamo.sim.operator import run as operator_run
 from dynamo.sim.oracle.invariants import INVARIANTS
-from dynamo.sim.run import Outcome
+from dynamo.sim.outcome import Outcome
 from dynamo.sim.seed_workers import Crash
 from dynamo.sim.world.tally import Tally, Violation
 
@@ -23,6 +25,8 @@ ENOUGH_SEEDS = 100
 SHOWN_MAX = 5
 """Violations that are printed for one seed."""
 
+OPERATOR = "--operator"
+
 REPLAY = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
@@ -31,6 +35,7 @@ class Report:
 
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
+        self._kinds = operator_plan.KINDS if flag == OPERATOR else faults.KINDS
         self.seeds = 0
         self.tally = Tally()
         self.injected: Counter[str] = Counter()
@@ -40,7 +45,7 @@ class Report:
         self.crashes: dict[int, str] = {}
         """Error texts of the seeds whose run did not end."""
         self.excused: Counter[str] = Counter()
-        """Losses that do not count as violations, by reason (`dynamo.sim.run.Outcome.excused`)."""
+        """Losses that do not count as violations, by reason (`Outcome.excused`)."""
         self._operations = 0
         self._virtual = 0.0
         self._node_seconds = 0.0
@@ -70,19 +75,23 @@ class Report:
     @property
     def untested(self) -> bool:
         """True if something was never tested, although there were enough seeds."""
-        return self.seeds >= ENOUGH_SEEDS and not self._flag and bool(self.never())
+        return self.seeds >= ENOUGH_SEEDS and self._flag in ("", OPERATOR) and bool(self.never())
 
     def never(self) -> list[str]:
         """Return the invariants and kinds of fault that were never tested."""
-        missing = [f"invariant {name}" for name in _invariants() if not self.tally.exercised[name]]
-        return missing + [f"fault {kind}" for kind in faults.KINDS if not self.injected[kind]]
+        missing = [
+            f"invariant {name}"
+            for name in _invariants(self._flag)
+            if not self.tally.exercised[name]
+        ]
+        return missing + [f"fault {kind}" for kind in self._kinds if not self.injected[kind]]
 
     def lines(self, real_seconds: float) -> Iterable[str]:
-        yield from _counts(self.tally)
+        yield from _counts(self.tally, self._flag)
         for name, about in INVARIANTS.items():
             if about.why:
                 yield f"{name} not yet: {about.why}"
-        for kind in faults.KINDS:
+        for kind in self._kinds:
             yield f"fault {kind} injected={self.injected[kind]}"
         for reason, count in sorted(self.excused.items()):
             yield f"excused, {reason}: {count}"
@@ -127,19 +136,23 @@ def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
         yield f"request {what} {count}"
     for kind, count in sorted(outcome.faults.items()):
         yield f"fault {kind} injected={count}"
-    yield from _counts(outcome.tally)
+    yield from _counts(outcome.tally, flag)
     if outcome.tally.violations:
         yield from failure(outcome.seed, tuple(outcome.tally.violations), flag)
 
 
-def _counts(tally: Tally) -> Iterable[str]:
+def _counts(tally: Tally, flag: str) -> Iterable[str]:
     violated = Counter(violation.invariant for violation in tally.violations)
-    for name in dict.fromkeys((*_invariants(), *violated)):
+    for name in dict.fromkeys((*_invariants(flag), *violated)):
         yield f"{name} exercised={tally.exercised[name]} violated={violated[name]}"
 
 
-def _invariants() -> tuple[str, ...]:
-    return tuple(name for name, about in INVARIANTS.items() if not about.why)
+def _invariants(flag: str) -> tuple[str, ...]:
+    if flag == OPERATOR:
+        return operator_run.INVARIANTS
+    return tuple(
+        name for name, about in INVARIANTS.items() if not (about.why or about.needs_operator)
+    )
 
 
 try:

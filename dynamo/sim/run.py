@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import gc
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
@@ -25,7 +24,10 @@ from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import STAYING_MIN
 from dynamo.sim.node_logs import watching_logs
+from dynamo.sim.operator import plan as operator_plan
+from dynamo.sim.operator.run import SETTINGS, OperatorRun
 from dynamo.sim.oracle.oracle import Oracle
+from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault, Script, in_order
 from dynamo.sim.world.tally import Tally
@@ -56,39 +58,6 @@ SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
 """For `plan_with_codes`, in the half of the seeds whose hosts have one disk each."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7
 """In runs with changes of the ring: most members at the start, and most machines in all."""
-
-
-@attrs.frozen(kw_only=True)
-class Outcome:
-    """The outcome of a run. Times are in simulated seconds, except `cpu`."""
-
-    seed: int
-
-    size: int
-    """Number of nodes."""
-
-    seconds: float
-
-    operations: Counter[str]
-    """Requests by kind and result, such as "put 200"."""
-
-    faults: Counter[str]
-    """Injected faults by kind."""
-
-    tally: Tally
-
-    excused: Counter[str]
-    """Losses that did not count as violations, by reason. No system could have prevented them, or
-    they are a known limit."""
-
-    settled_after: float
-    """Time from the end of the last fault until the cluster had settled."""
-
-    digest: str = ""
-    """The SHA-256 of the trace, or "" without a trace."""
-
-    cpu: float = attrs.field(default=0.0, eq=False)
-    """CPU seconds that the run took on this machine."""
 
 
 @attrs.frozen
@@ -342,12 +311,14 @@ def run(
     gc.collect()
     gc.disable()
     uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
+    sections = SETTINGS if plan.operator_buckets else settings(plan.seed)
+    leader = OperatorRun if plan.operator_buckets else _Run
     try:
         world = World(
             plan.seed,
             plan.size,
             founders=plan.founders,
-            settings=settings(plan.seed) | ({"listen": {"s3": S3_PORT}} if uses_s3 else {}),
+            settings=sections | ({"listen": {"s3": S3_PORT}} if uses_s3 else {}),
             traced=traced,
             write=write,
             processes=plan.processes,
@@ -357,7 +328,7 @@ def run(
         )
         tally = Tally()
         with watching_logs(world, tally):
-            outcome = _Run(plan, world, tally).outcome()
+            outcome = leader(plan, world, tally).outcome()
             gc.collect()  # Unhandled errors are logged now.
         digest = world.trace.digest() if traced else ""
     finally:
@@ -375,6 +346,10 @@ def run_seed_with_retries(seed: int) -> Outcome:
 
 def run_seed_with_codes(seed: int) -> Outcome:
     return run(plan_with_codes(seed))
+
+
+def run_seed_with_operator(seed: int) -> Outcome:
+    return run(operator_plan.draw(seed))
 
 
 class _Run:

@@ -17,6 +17,9 @@ class Description:
     why: str = ""
     """The reason why no run can test it, or ""."""
 
+    needs_operator: bool = False
+    """True if only runs with `--operator` test it."""
+
 
 INVARIANTS: dict[str, Description] = {
     "I1": Description(
@@ -152,6 +155,24 @@ INVARIANTS: dict[str, Description] = {
         "A code loses nothing. From the moment that a node frees its copy of a version, and until "
         "no disk has the version, its fragments survive the loss of any M hosts. At rest, all "
         "large versions are coded, each holder has its fragment, and no other fragment is left.",
+    ),
+    "I26": Description(
+        "Kept",
+        "No last intact copy is erased. Whatever an operator does without `force` or "
+        "`accept_loss`, the remaining disks can recover every file. A damaged file keeps its record.",
+        needs_operator=True,
+    ),
+    "I27": Description(
+        "Kept",
+        "Reported redundancy is not above the truth. Every file survives as many host failures as "
+        "its partition is reported to, apart from damage that no read has detected yet.",
+        needs_operator=True,
+    ),
+    "I28": Description(
+        "Available",
+        "Every change of the ring or of disks ends, or says truly what it needs. If that is space, "
+        "deleting files provides it.",
+        needs_operator=True,
     ),
 }
 """The invariants that every run must keep, by the name that reports use.

@@ -131,12 +131,13 @@ class SimulatedDrive:
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
         process = Process(self._pace, self.limbo)
-        self._disk = SimDisk(
-            process,
-            SimEngine(self._store, self.room, lambda: self.has_reserve),
-            SimChunks(self._shelves, process, self.room),
+        self._disk = self._make_disk(
+            process, SimEngine(self._store, self.room, lambda: self.has_reserve)
         )
         return self._disk
+
+    def _make_disk(self, process: Process, engine: SimEngine) -> SimDisk:
+        return SimDisk(process, engine, SimChunks(self._shelves, process, self.room))
 
     @property
     def is_open(self) -> bool:

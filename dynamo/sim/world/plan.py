@@ -116,6 +116,19 @@ class PlannedReader:
     """Changes on one page."""
 
 
+@attrs.frozen
+class PlannedBucket:
+    """A bucket of a run with an operator."""
+
+    name: str
+    n: int
+    code: str
+    """Its first erasure code, or ""."""
+
+    is_strict: bool
+    """True for a strict quorum and the latest version, False for a sloppy one and siblings."""
+
+
 @attrs.frozen(kw_only=True)
 class Plan:
     """A whole run with its clients, operations and faults."""
@@ -150,6 +163,9 @@ class Plan:
 
     chunk_bytes: int = 0
     """The size of chunks, and of the smallest body that gets one. 0 stands for the usual sizes."""
+
+    operator_buckets: tuple[PlannedBucket, ...] = ()
+    """If there are any, `dynamo.sim.operator` leads the run, and `faults` has its steps."""
 
 
 class Script:

@@ -1,0 +1,134 @@
+"""The oracle of a run with an operator: nothing is destroyed (I26), and reports are true (I27)."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from dynamo.sim.operator.cluster import OperatedCluster
+from dynamo.sim.operator.files import File, Files
+from dynamo.sim.operator.truth import Truth, can_survive, describe, has_record, is_recoverable
+from dynamo.sim.world.tally import Tally
+
+CHECK_S = 1.0
+
+REPLICATION_S = 5.0
+"""Time after its acknowledgement in which a write may still be on its way to the other owners."""
+
+
+class Checks:
+    """Compares the drives with the client's files and with the cluster's reports."""
+
+    def __init__(self, cluster: OperatedCluster, files: Files, tally: Tally) -> None:
+        self._cluster, self._world, self._files, self._tally = cluster, cluster.world, files, tally
+        self.truth = Truth(cluster.drives)
+        self.excused: Counter[str] = Counter()
+        self._checked: object = None
+        cluster.before_erasing = self._check_erasure
+
+    def require(self, invariant: str, violation: str) -> None:
+        """Count a test of an invariant. `violation` is "" if it held."""
+        if violation:
+            self._world.trace.add("sim", f"{invariant} is violated: {violation}")
+            self._tally.broken(invariant, self._world.elapsed(), violation)
+        else:
+            self._tally.held(invariant)
+
+    def start(self) -> None:
+        """Check the drives now, and whenever they have changed."""
+        self._world.schedule.callLater(CHECK_S, self.start)
+        revisions = [drive.revision for drive in self._cluster.drives.values()]
+        if revisions != self._checked:
+            self._checked = revisions
+            self.check_copies()
+
+    def check_copies(self) -> None:
+        """Check that every file can be recovered, and that a damaged one keeps its record."""
+        self._check_copies(self._world.present(), "A node has erased")
+
+    def is_dispensable(self, member: str) -> bool:
+        """Return True if all files would survive the loss of a member's drive."""
+        rest = self.truth.intact(name for name in self._cluster.members() if name != member)
+        return all(is_recoverable(file, rest) for file in self._files.having("stored", "damaged"))
+
+    def note_corruption(self) -> None:
+        """Note the files that a flipped bit has just destroyed."""
+        drives = self.truth.intact(self._cluster.members())
+        for file in self._files.having("stored"):
+            if not is_recoverable(file, drives):
+                self._excuse(file)
+
+    def check_report(self) -> bool:
+        """Check the redundancy that a node reports. Return True if it is healthy.
+
+        Members answer at different moments, so the report may match the drives before or after it.
+        """
+        world, host = self._world, self._cluster.pick_host()
+        if (node := world.hosts[host].node) is None:
+            return False
+        before, began = self.truth.apparent(world.running()), world.elapsed()
+        hosts = len(node.view.ring.hosts)
+        if not (report := self._cluster.read(host, "/v1/redundancy?partitions=true")):
+            return False
+        after, ring = self.truth.apparent(world.running()), node.view.ring
+        ids = {bucket.name: bucket_id for bucket_id, bucket in node.buckets.by_id.items()}
+        for file in self._files.having("stored", "damaged"):
+            if file.stored_at > began - REPLICATION_S or file.bucket.name not in ids:
+                continue
+            grade = report["by_partition"][ring.partition(ids[file.bucket.name], file.key.encode())]
+            spare = grade["spare"]
+            if grade["state"] == "healthy":  # Without --force, a code survives as much as replicas.
+                spare = max(spare, min(file.bucket.n, hosts, len(ring.hosts)) - 1)
+            if spare >= 0 and not any(can_survive(file, each, spare) for each in (before, after)):
+                told = f"{host} reports {grade}, but {file} does not survive {spare} failures."
+                self.require("I27", f"{told} {describe(file, after)}")
+                break
+            self.require("I27", "")
+        return bool(report["state"] == "healthy")
+
+    def check_listings(self) -> None:
+        """Check that every file is listed, including the damaged ones."""
+        for bucket in self._files.buckets:
+            page = self._cluster.read(
+                self._cluster.pick_host(), f"/v1/buckets/{bucket.name}/objects"
+            )
+            listed = {each["key"] for each in page.get("objects", ())}
+            for file in self._files.having("stored", "damaged"):
+                if file.bucket is bucket:
+                    self.require("I12", "" if file.key in listed else f"{file} is not listed.")
+
+    def check_reads(self) -> None:
+        """Check that stored files have their content, and that deleted ones are gone."""
+        for file in self._files.having("stored", "deleted"):
+            answer = self._world.schedule.wait(self._files.request("GET", file))
+            told = f"A read of the {file.state} file {file} gets {answer.failed or answer.status}."
+            if file.state == "stored":
+                self.require("I1", "" if answer.body == file.body else told)
+            else:
+                self.require("I3", "" if answer.status == 404 else told)
+
+    def _check_erasure(self, member: str) -> None:
+        self.check_copies()
+        rest = [name for name in self._world.present() if name != member]
+        if member not in self._cluster.given_up:
+            self._check_copies(rest, f"{member} has left with")
+            return
+        # A guard cannot know of corruption that no read has met.
+        written, intact = self.truth.written(rest), self.truth.intact(rest)
+        for file in self._files.having("stored"):
+            if is_recoverable(file, written) and not is_recoverable(file, intact):
+                self._excuse(file)
+        self._check_copies(rest, f"{member} was given up without accept_loss, and had")
+
+    def _check_copies(self, members: list[str], event: str) -> None:
+        drives = self.truth.intact(members)
+        for file in self._files.having("stored", "damaged"):
+            if (is_recoverable if file.state == "stored" else has_record)(file, drives):
+                self.require("I26", "")
+            else:
+                self.require("I26", f"{event} the last copy of {file}. {describe(file, drives)}")
+                file.state = "uncertain"
+
+    def _excuse(self, file: File) -> None:
+        self._world.trace.add("sim", f"corruption has destroyed {file}")
+        file.state, file.was_damaged = "damaged", True
+        self.excused["last copy corrupt"] += 1

@@ -1,0 +1,180 @@
+"""The machines of a run with an operator, and the supervisor of their processes.
+
+A member's data is destroyed as soon as the cluster allows it: when a guard has let the operator
+give the member up, or when it has left the ring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.hosts import host_of, is_first, member_name
+from dynamo.kernel.ring.layout.layout import NONE
+from dynamo.kernel.storage.state.layout_store import OUT_ROW
+from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
+from dynamo.sim.operator.folders import SimulatedFolders
+from dynamo.sim.world.monitored_disk import MonitoredDrive
+from dynamo.sim.world.reactor import Reactor, Threads
+from dynamo.sim.world.world import World
+
+SUPERVISE_S = 0.25
+ANSWER_S = 30.0
+
+
+class OperatedCluster:
+    """A `World` whose processes follow the disk lists and the ring."""
+
+    def __init__(self, world: World, chunk_bytes: int) -> None:
+        self.world = world
+        self.drives: dict[str, MonitoredDrive] = {}
+        for name, host in world.hosts.items():
+            rng = Random(f"{world.seed}:disk:{name}")
+            host.drive = MonitoredDrive(Threads(host.machine), rng, name, chunk_bytes)
+            self.drives[name] = host.drive
+        self.folders = {
+            host: SimulatedFolders(host, disks.listed)
+            for host, disks in world.disks.items()
+            if disks.listed
+        }
+        self.layout = NONE
+        """The newest layout that any member has used."""
+        self.powered_off: set[str] = set()
+        """Hosts."""
+        self.unmounted: set[str] = set()
+        self.given_up: set[str] = set()
+        """Members whose data is destroyed, although the ring may still have them."""
+        self.before_erasing: Callable[[str], None] = lambda name: None
+        self._entered: set[str] = set()
+        self._rng = Random(f"{world.seed}:entries")
+        self._http = HttpClient(Reactor(world.client_machine("operator", 1)))
+
+    def members(self) -> list[str]:
+        """Return the members whose data the cluster may count on, running or not."""
+        return [name for name in self.world.present() if name not in self.given_up]
+
+    def running_hosts(self) -> list[str]:
+        return [n for n in self.world.running() if is_first(n) and self.layout.knows(n)]
+
+    def pick_host(self) -> str:
+        """Return a random host to send a request to."""
+        return self._rng.choice(self.running_hosts() or self.world.names[:1])
+
+    def send(self, host: str, request: bytes) -> Deferred[Response]:
+        return self._http.ask(self.world.address(host), request, seconds=ANSWER_S)
+
+    def ask(self, host: str, method: str, path: str, body: object = None) -> Response:
+        """Send a request with a JSON body, and wait for the answer. Virtual time passes."""
+        content = b"" if body is None else msgspec.json.encode(body)
+        request = request_bytes(method.encode(), path.encode(), [], content)
+        while (answer := self.world.schedule.wait(self.send(host, request))).stale:
+            pass  # Each such try uses up one idle connection from before a restart.
+        told = answer.failed or f"{answer.status} {' '.join(answer.body.decode().split()):.600}"
+        self.world.trace.add("operator", f"{host} {method} {path} {content.decode()}: {told}")
+        return answer
+
+    def read(self, host: str, path: str) -> Any:
+        """Return the JSON at a path, or {} if the request fails."""
+        answer = self.ask(host, "GET", path)
+        return msgspec.json.decode(answer.body) if answer.status == 200 else {}
+
+    def why_changing(self) -> str:
+        """Return which change of the ring or of disks has not ended, or ""."""
+        if self.layout.stage != "steady":
+            return f"layout {self.layout.version} is in the stage {self.layout.stage!r}"
+        for name in self.world.present():
+            if not self.layout.knows(name):
+                return f"{name} is not in the ring"
+        for host, folders in self.folders.items():
+            for disk in folders.listed.disks if self.layout.knows(host) else ():
+                name = member_name(host, disk.index)
+                if disk.state != "stays" or not self.layout.knows(name):
+                    return f"the ring has not followed the listing of {name} as {disk.state!r}"
+        return ""
+
+    def start(self) -> None:
+        """Supervise now, and from now on."""
+        self.world.schedule.callLater(SUPERVISE_S, self.start)
+        self.supervise()
+
+    def supervise(self) -> None:
+        """Start, end and retire processes as the ring, the disk lists and the faults require."""
+        world = self.world
+        layouts = (world.node(name).layout_store.layout for name in world.running())
+        self.layout = max((self.layout, *layouts), key=lambda layout: layout.order)
+        world.members = self.layout.names() or world.members
+        self._entered.update(self.layout.names())
+        for name in self.layout.removed:
+            self._give_up(name)
+        for host in self.folders:
+            if host not in world.absent:
+                self._follow_list(host)
+        for name in world.present():
+            if self._has_left(name):
+                self._retire(name)
+            elif name in self.unmounted or name in self.given_up:
+                self.kill(name)
+            elif world.hosts[name].node is None and host_of(name) not in self.powered_off:
+                self._start(name)
+
+    def kill(self, name: str) -> None:
+        if self.world.hosts[name].node is not None:
+            self.world.kill(name)
+
+    def erase(self, name: str) -> None:
+        """End a member's process, and replace its drive by an empty one."""
+        self.kill(name)
+        self.before_erasing(name)
+        self.drives[name].wipe()
+        self.drives[name].end_read_errors()
+        self.drives[name].bytes_max = None
+
+    def _start(self, name: str) -> None:
+        if self.world.start(name) and name in self.folders:
+            self.world.node(name).features.disks.folders = self.folders[name]
+
+    def _follow_list(self, host: str) -> None:
+        world, folders = self.world, self.folders[host]
+        for disk in folders.listed.disks:
+            name = member_name(host, disk.index)
+            if name in world.absent and disk.state == "stays":
+                world.admit(name)
+            elif name in world.absent:
+                folders.listed = folders.listed.without([disk])
+            elif disk.state == "lost":
+                self._give_up(name)
+        world.disks[host].listed = tuple(
+            disk.with_fault(self._find_fault(member_name(host, disk.index)))
+            for disk in folders.listed.disks
+        )
+
+    def _find_fault(self, name: str) -> str:
+        if name in self.unmounted or name in self.given_up:
+            return "is missing"
+        node = self.world.hosts[name].node
+        return "fails" if node is not None and node.kernel.storage.disk.health.failing else ""
+
+    def _give_up(self, name: str) -> None:
+        if name in self.members():
+            self.world.trace.add("sim", f"{name} is given up, and its data is destroyed")
+            self.given_up.add(name)
+            self.erase(name)
+
+    def _has_left(self, name: str) -> bool:
+        if self.layout.knows(name):
+            return False
+        if self.world.hosts[name].node is not None:
+            return host_of(name) in self.world.absent
+        is_out = self.drives[name].view().get("meta", OUT_ROW) is not None
+        return is_out or name in self._entered or name not in self.world.wanted_of(host_of(name))
+
+    def _retire(self, name: str) -> None:
+        self.world.trace.add("sim", f"{name} is out of the ring, and its disk is erased")
+        self.erase(name)
+        self.world.absent[name] = None
+        for names in (self._entered, self.given_up, self.unmounted, self.powered_off):
+            names.discard(name)

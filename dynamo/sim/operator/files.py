@@ -1,0 +1,105 @@
+"""The client of a run with an operator. It writes each key once, so its fate is never in doubt."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from random import Random
+from typing import Literal
+
+import attrs
+
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.sim.clients import requests
+from dynamo.sim.clients.http_client import Response
+from dynamo.sim.operator.cluster import OperatedCluster
+from dynamo.sim.operator.plan import CHUNK_BYTES
+from dynamo.sim.world.plan import PlannedBucket
+
+INLINE_SHARE, INLINE_BYTES = 0.15, 100
+CHUNKS_MAX = 4
+
+
+@attrs.define(eq=False)
+class File:
+    """A file that the client has tried to store."""
+
+    bucket: PlannedBucket
+    key: str
+    """Unique among all buckets."""
+
+    body: bytes
+    state: Literal["uncertain", "stored", "damaged", "deleted"] = "uncertain"
+    """It is `uncertain` while its last request is unacknowledged, and `damaged` if injected
+    corruption has destroyed a part of it."""
+
+    was_damaged: bool = False
+    stored_at: float = 0.0
+    context: str = ""
+    chunks: tuple[bytes, ...] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        starts = range(0, len(self.body), CHUNK_BYTES) if len(self.body) >= CHUNK_BYTES else ()
+        self.chunks = tuple(digest_of(self.body[at : at + CHUNK_BYTES]) for at in starts)
+
+    def __str__(self) -> str:
+        return f"{self.bucket.name}/{self.key}"
+
+
+class Files:
+    """All files of a run, and the requests for them."""
+
+    def __init__(self, cluster: OperatedCluster, buckets: Sequence[PlannedBucket]) -> None:
+        self._cluster, self.buckets = cluster, buckets
+        self._rng = Random(f"{cluster.world.seed}:files")
+        self.all: list[File] = []
+        self.answers: Counter[str] = Counter()
+
+    def having(self, *states: str) -> list[File]:
+        return [file for file in self.all if file.state in states]
+
+    async def put(self, bucket: PlannedBucket) -> File:
+        """Try to store a new file."""
+        rng = self._rng
+        size = rng.randint(CHUNK_BYTES + 1, CHUNKS_MAX * CHUNK_BYTES)
+        body = rng.randbytes(INLINE_BYTES if rng.random() < INLINE_SHARE else size)
+        file = File(bucket, f"f{len(self.all):03}", body)
+        self.all.append(file)
+        if (await self.request("PUT", file)).status in (200, 201):
+            file.state, file.stored_at = "stored", self._cluster.world.elapsed()
+        return file
+
+    async def delete(self, file: File) -> None:
+        """Try to delete a file. It counts as deleted only if the request has certainly seen it."""
+        was_stored, file.state = file.stored_at > 0, "uncertain"
+        if (await self.request("DELETE", file)).status in (200, 204) and was_stored:
+            file.state = "deleted"
+
+    async def act(self) -> None:
+        """Store, read or delete a random file."""
+        stored, choice = self.having("stored"), self._rng.random()
+        if choice < 0.6 or not stored:
+            await self.put(self._rng.choice(self.buckets))
+        elif choice < 0.8:
+            await self.request("GET", self._rng.choice(stored))
+        else:
+            await self.delete(self._rng.choice(stored))
+
+    async def request(self, method: str, file: File) -> Response:
+        """Send a request for a file to a random host."""
+        cluster, body = self._cluster, file.body if method == "PUT" else b""
+        host = cluster.pick_host()
+        headers = (
+            [(b"X-Dynamo-Context", file.context.encode())]
+            if method == "DELETE" and file.context
+            else []
+        )
+        request = requests.on_object(method.encode(), file.bucket.name, file.key, {}, headers, body)
+        answer = await cluster.send(host, request)
+        while answer.stale and method == "GET":
+            answer = await cluster.send(host, request)
+        file.context = file.context or answer.context
+        outcome = answer.failed or answer.status
+        self.answers[f"{method.lower()} {outcome}"] += 1
+        cluster.world.trace.add("client", f"{host} {method} {file}: {outcome}")
+        return answer

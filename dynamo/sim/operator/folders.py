@@ -1,0 +1,39 @@
+"""The disk list and the mount points of a simulated host."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from dynamo.features.disks.rules.disk_list import DiskList, Label, ListedDisk, Sighting
+from dynamo.kernel.ring.layout.host_disks import HostDisk
+from dynamo.sim.world.monitored_disk import AMPLE_BYTES
+
+
+class SimulatedFolders:
+    """The `Folders` of `DiskService`. Every path without a label is a new, empty disk."""
+
+    def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
+        self.listed = DiskList().put(
+            *(
+                ListedDisk(d.index, d.size, d.place, f"/mnt/{d.index}", id=str(d.index))
+                for d in disks
+            )
+        )
+        self._labels = {disk.folder: disk.label(host) for disk in self.listed.disks}
+
+    def read_list(self, data_dir: Path) -> DiskList | None:
+        return self.listed
+
+    def update_list(
+        self, data_dir: Path, change: Callable[[DiskList | None], DiskList]
+    ) -> DiskList:
+        self.listed = change(self.listed)
+        return self.listed
+
+    def write_label(self, folder: str, label: Label) -> None:
+        self._labels[folder] = label
+
+    def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None:
+        label, size = self._labels.get(folder), AMPLE_BYTES
+        tell(Sighting(label=label, is_empty=not label, file_system=folder, size=size, free=size))

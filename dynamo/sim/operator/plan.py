@@ -1,0 +1,148 @@
+"""Draws a run with an operator.
+
+A run is a few *episodes*. Each begins with faults, and then has a command that is likely to meet
+them. The next one often begins before the cluster has recovered.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+import attrs
+
+from dynamo.features.disks.rules.changes import SIZE_MIN
+from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault, rounded_fault
+
+KINDS = {
+    "read_errors": "A disk cannot read some or all of its chunks, which stay intact.",
+    "corrupt": "A bit flips in a chunk, which may be the only copy.",
+    "fill": "The disks of these hosts have only the share `amount` of their data as free space.",
+    "host_down": "A host loses power.",
+    "disk_down": "A disk is unmounted.",
+    "empty_disk": "A member restarts with an empty disk, if all files survive that.",
+    "pause_tasks": "The operator pauses some background tasks on these hosts.",
+    "scrub": "The operator starts a scrub.",
+    "disk_add": "`dynamo disk add` of a new disk.",
+    "disk_remove": "`dynamo disk remove`.",
+    "disk_replace": "`dynamo disk replace`.",
+    "disk_keep": "`dynamo disk add` of a disk that is being removed.",
+    "join": "A new node starts.",
+    "leave": "`dynamo ring leave`.",
+    "cancel": "`dynamo ring cancel`.",
+    "remove": "`dynamo ring remove`.",
+    "set_code": "`dynamo bucket set --code`.",
+}
+"""The steps of a plan. `amount` chooses among the disks of a host, unless stated otherwise."""
+
+CHUNK_BYTES = 8192
+"""Large enough that chunks, and not rows, fill a disk."""
+
+MEMBERS_MAX = 5
+DISK_SIZES = (SIZE_MIN, SIZE_MIN, 2 * SIZE_MIN)
+
+UNTIL_FIXED = 0.0
+"""The duration of a fault that lasts until the operator is told to fix it."""
+
+DETECTION_S = 9.0
+"""The operator waits this long before giving up a host, so that it usually counts as down."""
+
+
+def draw(seed: int) -> Plan:
+    """Return the plan of a seed."""
+    rng = Random(f"{seed}:operator")
+    founders, with_disks = rng.choice(((1, 1), (2, 1), (3, 2), (3, 3), (4, 0), (4, 0), (5, 0)))
+    hosts = [f"n{number}" for number in range(1, founders + 1)]
+    disks = {
+        host: (0, *rng.choices(DISK_SIZES, k=rng.choice((2, 3) if founders < 3 else (1, 1, 2))))
+        for host in hosts[:with_disks]
+    }
+    episodes = _Episodes(rng, hosts, list(disks))
+    if rng.random() < 0.4:
+        episodes.add("fill", hosts, amount=rng.choice((0.0, 0.05, 0.1, 0.3)))
+    for _ in range(rng.randint(2, 4)):
+        episodes.add_episode()
+    return Plan(
+        seed=seed,
+        size=founders + 1,
+        founders=founders,
+        clients=1,
+        seconds=round(episodes.now, 3),
+        operations=(),
+        faults=tuple(episodes.steps),
+        processes={host: len(sizes) for host, sizes in disks.items()},
+        room=MEMBERS_MAX if disks else 1,
+        disks=disks,
+        chunk_bytes=CHUNK_BYTES,
+        operator_buckets=_draw_buckets(rng, founders),
+    )
+
+
+def _draw_buckets(rng: Random, hosts: int) -> tuple[PlannedBucket, ...]:
+    def bucket(name: str, n: int, code: str = "") -> PlannedBucket:
+        return PlannedBucket(name, n, code, is_strict=rng.random() < 0.5)
+
+    buckets = [bucket("plain", rng.choice((3, 3, 3, 2)))]
+    if hosts >= 3 and rng.random() < 0.8:
+        has_two_spare = hosts > 3 and rng.random() < 0.6
+        buckets.append(bucket("coded", 3, "4+2") if has_two_spare else bucket("coded", 2, "4+1"))
+    # With such a bucket the guards refuse to give up anything, so most runs have none.
+    if hosts > 1 and rng.random() < (0.6 if hosts == 2 else 0.2):
+        buckets.append(bucket("single", 1))
+    return tuple(buckets)
+
+
+@attrs.define
+class _Episodes:
+    rng: Random
+    hosts: list[str]
+    with_disks: list[str]
+    steps: list[PlannedFault] = attrs.field(factory=list)
+    now: float = 0.0
+
+    def add(self, kind: str, hosts: list[str], seconds: float = 0.0, amount: float = 0.0) -> None:
+        self.steps.append(rounded_fault(self.now, kind, hosts, seconds, amount))
+        self.now += self.rng.choice((0.01, 0.1, 0.5, 1.5)) * self.rng.uniform(0.5, 1.5)
+
+    def add_episode(self) -> None:
+        rng = self.rng
+        host, disk = rng.choice(self.hosts + 3 * self.with_disks), rng.random()
+        for _ in range(rng.choice((0, 1, 1, 2))):
+            self._add_fault(host, disk)
+        self._add_command(host, disk)
+        if rng.random() < 0.3:
+            self._add_fault(host, disk)
+        self.now += rng.choice((0.0, 2.0, 6.0, 12.0))
+
+    def _add_fault(self, host: str, disk: float) -> None:
+        rng = self.rng
+        if rng.random() < 0.35:
+            host, disk = rng.choice(self.hosts), rng.random()
+        kinds = ["read_errors", "pause_tasks"] * 3 + ["corrupt", "host_down", "empty_disk", "fill"]
+        kind = rng.choice(kinds + ["disk_down"] * (host in self.with_disks))
+        seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, 25)))
+        if kind == "pause_tasks":
+            self.add(kind, rng.choice(([host], self.hosts, self.hosts)), UNTIL_FIXED, rng.random())
+        elif kind == "fill":
+            self.add(kind, [host], amount=rng.uniform(0, 0.2))
+        elif kind in ("host_down", "disk_down"):
+            self.add(kind, [host], rng.uniform(0.2, 12), disk)
+        else:
+            self.add(kind, [host], seconds if kind == "read_errors" else 0.0, disk)
+            if kind != "empty_disk" and rng.random() < 0.4:
+                self.add("scrub", [host])
+
+    def _add_command(self, host: str, disk: float) -> None:
+        rng, count = self.rng, len(self.hosts)
+        kinds = ["join"] + ["set_code"] * (count >= 3) + ["leave", "remove", "remove"] * (count > 3)
+        if host in self.with_disks:
+            kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 2
+        kind = rng.choice(kinds + ["leave"] * (count >= 3))
+        takes_disk = kind in ("disk_remove", "disk_replace")
+        if kind == "remove":
+            self.add("host_down", [host], UNTIL_FIXED)
+            self.now += DETECTION_S
+        elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.2):
+            self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk)
+        self.add(kind, [f"n{count + 1}" if kind == "join" else host], amount=disk)
+        if (takes_disk or kind == "leave") and rng.random() < 0.15:
+            self.add("disk_keep" if takes_disk else "cancel", [host])

@@ -1,0 +1,128 @@
+"""Checks that every change ends, or says truly what it needs (I28).
+
+The operator removes an obstacle only if the cluster names it and it really exists. So a change that
+is silent, blames something else, or ignores the remedy never ends.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.sim.operator.checks import Checks
+from dynamo.sim.operator.cluster import OperatedCluster
+from dynamo.sim.operator.files import CHUNKS_MAX, File, Files
+from dynamo.sim.operator.plan import CHUNK_BYTES
+from dynamo.sim.world.monitored_disk import READ_ERROR
+
+POLL_S = 6.0
+
+STALLED_S = 24.0
+"""After so long without a remedy, the operator also reads the problems of all nodes."""
+
+STUCK_S = 180.0
+"""After so long without a remedy, the change counts as stuck."""
+
+
+class Obstacle(NamedTuple):
+    """A fault that exists now."""
+
+    pattern: str
+    """A regular expression for the messages that name it."""
+
+    remedy: Callable[[], object]
+
+
+@attrs.define(eq=False)
+class Remedies:
+    """The operator after the last step of the plan."""
+
+    cluster: OperatedCluster
+    files: Files
+    checks: Checks
+
+    def finish_changes(self) -> bool:
+        """Follow the cluster's advice until no change is left. Return False if one is stuck."""
+        cluster, world = self.cluster, self.cluster.world
+        since, end = world.elapsed(), world.elapsed() + 5 * STUCK_S
+        while not world.run_until(lambda: not cluster.why_changing(), 0.5, POLL_S):
+            self.checks.check_report()
+            advice = self._read_advice(is_stalled=world.elapsed() - since >= STALLED_S)
+            if world.elapsed() > min(since + STUCK_S, end):
+                told = f"A change is stuck: {cluster.why_changing()}. {self._describe_unfreed()}"
+                self.checks.require("I28", f"{told} The cluster says: {advice or 'nothing'}")
+                return False
+            for obstacle in (*self._list_faults(), *self._list_files_in_the_way()):
+                if re.search(obstacle.pattern, advice):
+                    world.trace.add("operator", f"acts on {obstacle.pattern!r} in: {advice}")
+                    obstacle.remedy()
+                    since = world.elapsed()
+        self.checks.require("I28", "")
+        return True
+
+    def end_faults(self) -> None:
+        """End all faults, whether or not the cluster has named them."""
+        for drive in self.cluster.drives.values():
+            drive.bytes_max = None
+        for obstacle in list(self._list_faults()):
+            obstacle.remedy()
+
+    def delete(self, files: list[File]) -> None:
+        for file in files:
+            self.cluster.world.schedule.wait(self.files.delete(file))
+
+    def _read_advice(self, *, is_stalled: bool) -> str:
+        cluster = self.cluster
+        if not cluster.running_hosts():
+            return f"No answer from {', '.join(sorted(cluster.powered_off))}."
+        change = cluster.read(cluster.pick_host(), "/v1/cluster").get("change")
+        sentences = list(change["waits_for"]) if change else []
+        for host in cluster.running_hosts() if is_stalled or not change else ():
+            problems = cluster.read(host, "/v1/problems").get("problems", ())
+            sentences += [problem["says"] for problem in problems]
+        return " ".join(dict.fromkeys(sentences))
+
+    def _list_faults(self) -> Iterator[Obstacle]:
+        cluster = self.cluster
+        for down in (cluster.powered_off, cluster.unmounted):
+            for name in sorted(down - cluster.given_up):
+                yield Obstacle(rf"\b{host_of(name)}\b", partial(down.discard, name))
+        for drive in cluster.drives.values():
+            if drive.unreadable:
+                yield Obstacle(READ_ERROR, drive.end_read_errors)
+        for host, task in dict.fromkeys(self._list_paused()):
+            resume = partial(cluster.ask, host, "POST", f"/v1/background/{task}/resume")
+            yield Obstacle(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
+
+    def _list_paused(self) -> Iterator[tuple[str, str]]:
+        for name in self.cluster.world.running():
+            runner = self.cluster.world.node(name).background.runner
+            paused = (task for task in runner.names if runner.status(task).state == "paused")
+            yield from ((host_of(name), task) for task in paused)
+
+    def _list_files_in_the_way(self) -> Iterator[Obstacle]:
+        for file in self.files.all:
+            if file.was_damaged and file.state != "deleted":
+                yield Obstacle(file.key, partial(self.delete, [file]))
+        # The operator deletes no more files while the last deletes have not freed their space.
+        left = self.files.having("stored", "damaged", "uncertain")
+        if left and self._list_full() and not self._describe_unfreed():
+            some = [file for file in left if file.bucket.code and file.state == "stored"]
+            remedy = partial(self.delete, some or left[::-2] + self.files.having("uncertain"))
+            yield Obstacle(r"\b(full|space|room|free)\b", remedy)
+
+    def _list_full(self) -> list[str]:
+        """Return the running members on which the largest file may not fit."""
+        least, drives = (CHUNKS_MAX + 1) * CHUNK_BYTES, self.cluster.drives
+        return [name for name in self.cluster.world.running() if drives[name].bytes_free < least]
+
+    def _describe_unfreed(self) -> str:
+        for drive in self.checks.truth.written(self._list_full()):
+            if kept := [str(f) for f in self.files.having("deleted") if drive.chunks_of(f)]:
+                return f"{drive.member} is full, and keeps the deleted files {', '.join(kept)}."
+        return ""

@@ -1,0 +1,131 @@
+"""Leads a run with an operator: store files, take the steps, finish the changes, and recover."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from dynamo.sim.operator.checks import Checks
+from dynamo.sim.operator.cluster import OperatedCluster
+from dynamo.sim.operator.files import Files
+from dynamo.sim.operator.remedies import Remedies
+from dynamo.sim.operator.steps import Steps
+from dynamo.sim.outcome import Outcome
+from dynamo.sim.world.plan import Plan, PlannedBucket
+from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.world import World
+
+INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28")
+"""The invariants that these runs test."""
+
+SETTINGS: dict[str, dict[str, Any]] = {
+    "cluster": {"partitions": 16},
+    "limits": {"request_timeout": 5.0, "shutdown_grace": 5.0},
+    "repair": {"interval": 60.0},
+}
+
+FILES_PER_BUCKET = 8
+READY_S, RECOVERY_S = 60.0, 300.0
+REPORT_S = 4.0
+"""Longest time between two checks of the reported redundancy."""
+
+
+class OperatorRun:
+    """One run of a plan from `dynamo.sim.operator.plan`."""
+
+    def __init__(self, plan: Plan, world: World, tally: Tally) -> None:
+        self._plan, self._world, self._tally = plan, world, tally
+        self._rng = Random(f"{plan.seed}:pace")
+        self._cluster = OperatedCluster(world, plan.chunk_bytes)
+        self._files = Files(self._cluster, plan.operator_buckets)
+        self._checks = Checks(self._cluster, self._files, tally)
+        self._steps = Steps(self._cluster, self._checks)
+        self._remedies = Remedies(self._cluster, self._files, self._checks)
+
+    def outcome(self) -> Outcome:
+        self._cluster.start()
+        self._checks.start()
+        if is_ready := self._prepare():
+            self._take_steps()
+        ended = self._world.elapsed()
+        if is_ready and self._remedies.finish_changes():
+            self._recover()
+        return Outcome(
+            seed=self._plan.seed,
+            size=len(self._world.present()),
+            seconds=self._world.elapsed(),
+            operations=self._files.answers,
+            faults=self._steps.done,
+            tally=self._tally,
+            excused=self._checks.excused,
+            settled_after=self._world.elapsed() - ended,
+        )
+
+    def _prepare(self) -> bool:
+        world, buckets = self._world, self._files.buckets
+
+        def is_ready() -> bool:
+            return not self._cluster.why_changing() and all(map(self._make_bucket, buckets))
+
+        if not world.run_until(is_ready, 1.0, READY_S):
+            self._checks.require("I15", f"The new cluster was not ready after {READY_S:g} s.")
+            return False
+        for bucket in list(buckets) * FILES_PER_BUCKET:
+            world.schedule.wait(self._files.put(bucket))
+        world.run_for(self._rng.choice((0.5, 6.0, 6.0, 6.0)))  # Some runs begin amid the coding.
+        return True
+
+    def _make_bucket(self, bucket: PlannedBucket) -> bool:
+        path, body = f"/v1/buckets/{bucket.name}", dict[str, object]()
+        if bucket.n < 3:
+            body |= {"n": bucket.n}
+        if bucket.is_strict:
+            body |= {"quorum": "strict", "conflicts": "latest"}
+        answer = self._cluster.ask("n1", "PUT", path, body)
+        if answer.status in (200, 201) and bucket.code:
+            code = {"code": bucket.code, "after_s": 0}
+            answer = self._cluster.ask("n1", "PUT", f"{path}/code", code)
+        return answer.status in (200, 201)
+
+    def _take_steps(self) -> None:
+        """Take the steps with their planned gaps. A slow command delays the later ones."""
+        last = 0.0
+        for step in self._plan.faults:
+            self._pass_time(step.at - last)
+            self._steps.take(step)
+            last = step.at
+        self._pass_time(self._plan.seconds - last)
+
+    def _pass_time(self, seconds: float) -> None:
+        world = self._world
+        end = world.elapsed() + seconds
+        while True:
+            world.schedule.spawn(self._files.act())
+            pause = REPORT_S * self._rng.random()
+            if world.elapsed() + pause >= end:
+                break
+            world.run_for(pause)
+            self._checks.check_report()
+        world.run_for(max(end - world.elapsed(), 0.0))
+
+    def _recover(self) -> None:
+        """End all faults. The cluster must become healthy, and serve every file."""
+        cluster, checks, world = self._cluster, self._checks, self._world
+        checks.check_report()
+
+        def is_healthy() -> bool:
+            self._remedies.end_faults()  # A process that restarts may inherit a pause.
+            return checks.check_report() and not cluster.why_changing()
+
+        if damaged := [file for file in self._files.all if file.was_damaged]:
+            world.run_until(is_healthy, REPORT_S, READY_S)
+            checks.check_listings()
+            self._remedies.delete(damaged)
+        if not world.run_until(is_healthy, REPORT_S, RECOVERY_S):
+            report = cluster.read(cluster.pick_host(), "/v1/redundancy")
+            checks.require("I15", f"Not healthy {RECOVERY_S:g} s after the last fault: {report}")
+            return
+        checks.require("I15", "")
+        checks.check_listings()
+        checks.check_reads()
+        checks.check_copies()

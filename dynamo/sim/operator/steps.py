@@ -1,0 +1,156 @@
+"""Carries out the steps of a plan (`plan.KINDS`). No command has `force` or `accept_loss`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+
+import attrs
+
+from dynamo.features.disks.rules.disk_list import ListedDisk
+from dynamo.kernel.hosts import member_name
+from dynamo.sim.operator.checks import Checks
+from dynamo.sim.operator.cluster import OperatedCluster
+from dynamo.sim.operator.plan import DISK_SIZES, MEMBERS_MAX
+from dynamo.sim.world.plan import PlannedFault
+
+REPAIRS = ("rebuilding", "fragments", "refill", "antientropy", "handoff", "mending")
+OTHER_TASKS = ("transfer", "clearing", "coding", "freeing", "tombstones", "inventory", "scrub")
+CODES = ("off", "2+1", "4+1", "2+2", "4+2")
+
+
+@attrs.define(eq=False)
+class Steps:
+    """The faults and commands. The method of each kind returns True if it had an effect."""
+
+    cluster: OperatedCluster
+    checks: Checks
+    done: Counter[str] = attrs.field(factory=Counter)
+
+    def take(self, step: PlannedFault) -> None:
+        """Carry out a step on each of its hosts. Virtual time passes during a command."""
+        world = self.cluster.world
+        for host in step.targets:
+            if (host in world.absent) == (step.kind == "join"):
+                has_effect = getattr(self, f"_{step.kind}")(host, step)
+                self.done[step.kind] += has_effect
+                world.trace.add("sim", f"{step.kind} {host}{'' if has_effect else ': no effect'}")
+                self.cluster.supervise()
+
+    # Faults.
+
+    def _read_errors(self, host: str, step: PlannedFault) -> bool:
+        drive, rng = self.cluster.drives[self._member(host, step)], self._dice(step)
+        share = rng.choice((0.2, 1.0))
+        drive.unreadable.update(d for d in sorted(drive.chunks_written) if rng.random() < share)
+        self._end_later(step, drive.end_read_errors)
+        return bool(drive.unreadable)
+
+    def _corrupt(self, host: str, step: PlannedFault) -> bool:
+        if self.cluster.why_changing():
+            return False  # No protocol helps if a copy rots just after it was verified.
+        self.checks.check_copies()
+        flipped = self.cluster.drives[self._member(host, step)].flip_chunk(self._dice(step))
+        self.checks.note_corruption()
+        return flipped is not None
+
+    def _fill(self, host: str, step: PlannedFault) -> bool:
+        drives = [self.cluster.drives[name] for name in self.cluster.world.present_of(host)]
+        drives = [drive for drive in drives if drive.chunks_written]
+        for drive in drives:
+            drive.bytes_max = round(drive.bytes_used * (1 + step.amount))
+        return bool(drives)
+
+    def _host_down(self, host: str, step: PlannedFault) -> bool:
+        world = self.cluster.world
+        self.cluster.powered_off.add(host)
+        for name in world.present_of(host):
+            if world.hosts[name].node is not None:
+                world.cut_power(name)
+        self._end_later(step, lambda: self.cluster.powered_off.discard(host))
+        return True
+
+    def _disk_down(self, host: str, step: PlannedFault) -> bool:
+        name = self._member(host, step)
+        self.cluster.unmounted.add(name)
+        self._end_later(step, lambda: self.cluster.unmounted.discard(name))
+        return True
+
+    def _empty_disk(self, host: str, step: PlannedFault) -> bool:
+        cluster, name = self.cluster, self._member(host, step)
+        is_calm = not cluster.why_changing() and cluster.world.running() == cluster.members()
+        if is_possible := is_calm and self.checks.is_dispensable(name):
+            cluster.erase(name)
+        return is_possible
+
+    # Commands.
+
+    def _pause_tasks(self, host: str, step: PlannedFault) -> bool:
+        rng = self._dice(step)
+        tasks = [task for task in REPAIRS if rng.random() < 0.5] + [rng.choice(OTHER_TASKS)]
+        return sum(self._command(host, f"/v1/background/{task}/pause") for task in tasks) > 0
+
+    def _scrub(self, host: str, step: PlannedFault) -> bool:
+        return self._command(host, "/v1/background/scrub/hurry")
+
+    def _disk_add(self, host: str, step: PlannedFault, **more: str) -> bool:
+        if len(self.cluster.folders[host].listed.disks) >= MEMBERS_MAX - 1:
+            return False
+        size = self._dice(step).choice(DISK_SIZES)
+        return self._change_disks(host, add=f"/mnt/new-{step.at}", size=size, **more)
+
+    def _disk_remove(self, host: str, step: PlannedFault) -> bool:
+        return self._change_disks(host, remove=self._disk(host, step).folder)
+
+    def _disk_replace(self, host: str, step: PlannedFault) -> bool:
+        return self._disk_add(host, step, remove=self._disk(host, step).folder)
+
+    def _disk_keep(self, host: str, step: PlannedFault) -> bool:
+        disks = self.cluster.folders[host].listed.disks
+        leaving = (disk for disk in disks if disk.state == "leaves")
+        return any(self._change_disks(host, add=disk.folder, size=disk.size) for disk in leaving)
+
+    def _join(self, host: str, step: PlannedFault) -> bool:
+        self.cluster.world.admit(host)
+        return True
+
+    def _leave(self, host: str, step: PlannedFault) -> bool:
+        plan = self.cluster.read(self.cluster.pick_host(), f"/v1/ring/plan?leave={host}&limit=1")
+        return plan.get("fragments_fit", False) and self._command(host, "/v1/cluster/leave", {})
+
+    def _cancel(self, host: str, step: PlannedFault) -> bool:
+        return self._command(host, "/v1/cluster/leave", {"cancel": True})
+
+    def _remove(self, host: str, step: PlannedFault) -> bool:
+        return self._command(self.cluster.pick_host(), "/v1/cluster/remove", {"name": host})
+
+    def _set_code(self, host: str, step: PlannedFault) -> bool:
+        rng = self._dice(step)
+        path = f"/v1/buckets/{rng.choice(('plain', 'coded', 'coded'))}/code"
+        bodies = ({"code": code, "after_s": 0} for code in rng.sample(CODES, 3))
+        return any(self._command(host, path, body, "PUT") for body in bodies)
+
+    def _change_disks(self, host: str, **change: object) -> bool:
+        return self._command(host, "/v1/disks", {"node": host, **change})
+
+    def _command(self, host: str, path: str, body: object = None, method: str = "POST") -> bool:
+        is_up = self.cluster.world.hosts[host].node is not None
+        return is_up and self.cluster.ask(host, method, path, body).status in (200, 202)
+
+    # Choices.
+
+    def _disk(self, host: str, step: PlannedFault) -> ListedDisk:
+        disks = [disk for disk in self.cluster.folders[host].listed.disks if disk.state != "lost"]
+        return disks[int(step.amount * len(disks)) % len(disks)]
+
+    def _member(self, host: str, step: PlannedFault) -> str:
+        has_disks = host in self.cluster.folders
+        return member_name(host, self._disk(host, step).index) if has_disks else host
+
+    def _dice(self, step: PlannedFault) -> Random:
+        return Random(f"{self.cluster.world.seed}:step:{step.at}")
+
+    def _end_later(self, step: PlannedFault, end: Callable[[], None]) -> None:
+        if step.seconds:
+            self.cluster.world.schedule.callLater(step.seconds, end)

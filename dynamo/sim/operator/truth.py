@@ -1,0 +1,118 @@
+"""The redundancy that the drives really provide. Nothing here asks a node or uses its rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.storage.records import fragment_rows, record_rows
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.row_codec import FRAGMENT
+from dynamo.sim.operator.files import File
+from dynamo.sim.world.monitored_disk import MonitoredDrive
+
+
+@attrs.frozen
+class Contents:
+    """The data on one drive."""
+
+    member: str
+    records: set[bytes]
+    """The keys that have a live version, owned or held for another member."""
+
+    fragments: dict[bytes, list[Fragment]]
+    chunks: set[bytes]
+
+    def chunks_of(self, file: File) -> set[bytes]:
+        """Return the chunks of a file and of its fragments that are here."""
+        own = (each.own_chunks for each in self.fragments.get(file.key.encode(), ()))
+        return self.chunks & set(file.chunks).union(*own)
+
+
+@attrs.define(eq=False)
+class Truth:
+    """Reads the drives."""
+
+    drives: Mapping[str, MonitoredDrive]
+    _cache: dict[str, tuple[object, Contents]] = attrs.field(factory=dict)
+
+    def written(self, members: Iterable[str]) -> list[Contents]:
+        """Return the contents, with the corrupt chunks that no read has detected yet."""
+        return [self._read(name) for name in members]
+
+    def intact(self, members: Iterable[str]) -> list[Contents]:
+        """Return the contents without corrupt chunks. A read error leaves a chunk intact."""
+        return [
+            attrs.evolve(each, chunks=each.chunks - self.drives[each.member].chunks_flipped)
+            for each in self.written(members)
+        ]
+
+    def apparent(self, members: Iterable[str]) -> list[Contents]:
+        """Return the contents without the faults that their members have detected."""
+        return [
+            attrs.evolve(each, chunks=each.chunks - self.drives[each.member].failed_reads)
+            for each in self.written(members)
+        ]
+
+    def _read(self, name: str) -> Contents:
+        drive = self.drives[name]
+        if name not in self._cache or self._cache[name][0] != drive.revision:
+            view, found = drive.view(), Contents(name, set(), {}, set(drive.chunks_written))
+            for table in record_rows.TABLES:
+                for row, data in view.scan(table, b""):
+                    versions = record_rows.decode(table, row, data).record.versions
+                    if not all(version.deleted for version in versions):
+                        found.records.add(row[BASE_BYTES:])
+            for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
+                fragment = FRAGMENT.decode(row, data)
+                found.fragments.setdefault(fragment.key, []).append(fragment)
+            self._cache[name] = drive.revision, found
+        return self._cache[name][1]
+
+
+def has_record(file: File, drives: Sequence[Contents]) -> bool:
+    return any(file.key.encode() in drive.records for drive in drives)
+
+
+def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
+    """Return True if these drives have a file's record, and have or can compute all its chunks."""
+
+    def exists(digest: bytes) -> bool:
+        return any(digest in drive.chunks for drive in drives)
+
+    fragments = [each for drive in drives for each in drive.fragments.get(file.key.encode(), ())]
+
+    def can_compute(position: int, k: int) -> bool:
+        stripe, scheme = position // k, [each for each in fragments if each.k == k]
+        data = scheme[0].data_chunks[stripe * k : (stripe + 1) * k]
+        parity = {each.index for each in scheme if each.parity and exists(each.parity[stripe])}
+        return sum(map(exists, data)) + len(parity) >= len(data)
+
+    return has_record(file, drives) and all(
+        exists(digest) or any(can_compute(position, k) for k in {each.k for each in fragments})
+        for position, digest in enumerate(file.chunks)
+    )
+
+
+def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
+    """Return True if a file is recoverable after the failure of any so many hosts."""
+    hosts = {host_of(drive.member) for drive in drives}
+    return len(hosts) > failures and all(
+        is_recoverable(file, [drive for drive in drives if host_of(drive.member) not in failed])
+        for failed in combinations(hosts, failures)
+    )
+
+
+def describe(file: File, drives: Sequence[Contents]) -> str:
+    """Return as text what each drive has of a file."""
+    key, found = file.key.encode(), []
+    for drive in drives:
+        parts = ["the record"] * (key in drive.records)
+        parts += [f"fragment {each.index} of k={each.k}" for each in drive.fragments.get(key, ())]
+        if (chunks := drive.chunks_of(file)) or parts:
+            found.append(f"{drive.member} has {', '.join([*parts, f'{len(chunks)} chunks'])}")
+    return f"It has {len(file.chunks)} chunks; {'; '.join(found) or 'nothing is left'}."

@@ -1,0 +1,42 @@
+"""The outcome of a simulated run."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+
+from dynamo.sim.world.tally import Tally
+
+
+@attrs.frozen(kw_only=True)
+class Outcome:
+    """The outcome of a run. Times are in simulated seconds, except `cpu`."""
+
+    seed: int
+
+    size: int
+    """Number of nodes."""
+
+    seconds: float
+
+    operations: Counter[str]
+    """Requests by kind and result, such as "put 200"."""
+
+    faults: Counter[str]
+    """Injected faults by kind."""
+
+    tally: Tally
+
+    excused: Counter[str]
+    """Losses that did not count as violations, by reason. No system could have prevented them, or
+    they are a known limit."""
+
+    settled_after: float
+    """Time from the end of the last fault until the cluster had settled."""
+
+    digest: str = ""
+    """The SHA-256 of the trace, or "" without a trace."""
+
+    cpu: float = attrs.field(default=0.0, eq=False)
+    """CPU seconds that the run took on this machine."""

@@ -1,0 +1,105 @@
+"""A simulated drive that reports its free space and its errors, and can have read errors."""
+
+from __future__ import annotations
+
+import random
+from typing import Any, cast
+
+from twisted.internet.defer import Deferred, succeed
+
+from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.sim.world.disk import SimDisk, SimulatedDrive
+from dynamo.sim.world.disk_chunks import Call, SimChunks
+from dynamo.sim.world.disk_timing import Process, Scheduler
+from dynamo.sim.world.memory_engine import SimEngine
+
+READ_ERROR = "Input/output error"
+
+AMPLE_BYTES = 2**30
+"""The free space that a drive without a limit reports."""
+
+
+class MonitoredDrive(SimulatedDrive):
+    """A drive that feeds `DiskHealth` as `LocalDisk` does. It is full if no chunk fits."""
+
+    def __init__(
+        self, scheduler: Scheduler, rng: random.Random, name: str, chunk_bytes: int
+    ) -> None:
+        super().__init__(scheduler, rng)
+        self.name, self.seconds, self._chunk_bytes = name, scheduler.seconds, chunk_bytes
+        self.unreadable: set[bytes] = set()
+        """The chunks that are intact, but whose reads fail."""
+        self.failed_reads: set[bytes] = set()
+        """Those of them that the present process has tried to read."""
+
+    @property
+    def bytes_used(self) -> int:
+        return self._store.bytes_used() + self._shelves.bytes_used
+
+    @property
+    def bytes_free(self) -> int:
+        free = self.room()
+        return AMPLE_BYTES if free is None else free
+
+    @property
+    def is_full(self) -> bool:
+        return self.bytes_free < self._chunk_bytes
+
+    @property
+    def revision(self) -> tuple[int, int, int]:
+        """A value that changes whenever the stored data does."""
+        faults = self.counts["wiped"] + self.counts["crash"] + self.counts["chunk_flipped"]
+        return self._store.number, self._shelves.changes, faults
+
+    def measure_space(self) -> DiskSpace:
+        """Return the space as a file system reports it, which includes the node's reserve."""
+        free = RESERVE_BYTES + self.bytes_free
+        return DiskSpace(free + self.bytes_used, free, self.name)
+
+    def end_read_errors(self) -> None:
+        self.unreadable.clear()
+        self.failed_reads.clear()
+
+    def _make_disk(self, process: Process, engine: SimEngine) -> SimDisk:
+        self.failed_reads.clear()
+        return _MonitoredDisk(self, process, engine)
+
+
+class _MonitoredDisk(SimDisk):
+    def __init__(self, drive: MonitoredDrive, process: Process, engine: SimEngine) -> None:
+        health = DiskHealth(drive.seconds)
+        health.space = drive.measure_space()
+        super().__init__(process, engine, _MonitoredChunks(drive, process, health))
+        self._drive, self.health = drive, health
+        self.run = health.watch("store", self.writer.run)
+
+    def check(self) -> Deferred[None]:
+        self.health.note_room(self._drive.measure_space(), 0, self._drive.seconds())
+        if self._drive.is_full:
+            self.health.note("check", StorageFull())
+        return succeed(None)
+
+
+class _MonitoredChunks(SimChunks):
+    def __init__(self, drive: MonitoredDrive, process: Process, health: DiskHealth) -> None:
+        super().__init__(drive._shelves, process, drive.room)
+        self._drive = drive
+        # Simulated calls are generators and not functions, but `watch` only passes them on.
+        self._watched = health.watch("chunks", cast(Any, super()._give))
+
+    def _give(self, call: Call) -> Deferred[Any]:
+        return self._watched(cast(Any, call))
+
+    def _read(self, digest: bytes, start: int, stop: int | None) -> Call:
+        if digest in self._drive.unreadable and digest in self._shelves.live:
+            self._drive.failed_reads.add(digest)
+            raise StorageFault(f"A chunk file cannot be read ({READ_ERROR}).")
+        return (yield from super()._read(digest, start, stop))
+
+    def _write(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
+        if digest in self._drive.unreadable and digest in self._shelves.live:
+            raise StorageFault(f"A chunk file cannot be replaced ({READ_ERROR}).")
+        return (yield from super()._write(digest, data, uses_reserve))
