@@ -22,7 +22,7 @@ from dynamo.sim import seed_workers
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.report import Report
-from dynamo.sim.run import Outcome
+from dynamo.sim.outcome import Outcome
 from dynamo.sim.seed_workers import Crash, over_seeds
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import Plan
@@ -94,7 +94,7 @@ def test_seeds_can_run_in_two_processes_with_one_summary() -> None:
     assert done.stderr == ""
     for name, about in INVARIANTS.items():
         start = f"{name} exercised=" if not about.why else f"{name} not yet: "
-        assert sum(line.startswith(start) for line in lines) == 1
+        assert sum(line.startswith(start) for line in lines) == (0 if about.needs_operator else 1)
     for kind in KINDS:
         start = f"fault {kind} injected="
         assert sum(line.startswith(start) for line in lines) == 1

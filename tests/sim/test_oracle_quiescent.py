@@ -274,15 +274,16 @@ def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:
     assert run.broken() == ["I6"]
 
 
-def test_the_chunks_of_a_lost_row_are_remembered() -> None:
-    """Chunks that the drive still names are not."""
+def test_only_the_chunks_of_a_corrupt_row_are_excused() -> None:
     run = Run()
     draft = msgspec.structs.replace(run.write("w1"), body=b"", chunk_size=30, chunks=(b"d" * 32,))
     record, row = put(Record(), draft), run.row()
     run.keep("n1", record)
     run.keep("n2", record)
-    run.registry.reread("n1", Spoilt())
-    run.registry.reread("n2", Spoilt({row: RECORD_ROWS["records"].encode(row, record)}))
+    data = RECORD_ROWS["records"].encode(row, record)
+    assert run.registry.reread("n1", Spoilt({row: data[:-1]}))
+    assert not run.registry.reread("n2", Spoilt({row: data}))
+    assert not run.registry.reread("n2", Spoilt())
     assert run.registry.mirrors["n1"].pinned == {b"d" * 32}
     assert run.registry.mirrors["n2"].pinned == set()
 
@@ -303,7 +304,8 @@ def test_a_node_at_rest_has_few_pending_timers() -> None:
 def test_a_wrong_number_of_keys_is_a_violation() -> None:
     """Invariant I12."""
     run = Run()
-    checks, _ = at_rest(run)
+    checks, there = at_rest(run)
+    there.meta[actor_epochs.DOUBTFUL] = b""  # The node's own doubt is no excuse without damage.
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
     listing = ListingChecks(checks)

@@ -99,19 +99,19 @@ def test_a_second_cluster_that_founds_itself_is_a_violation() -> None:
 
 
 def test_a_leaving_node_must_not_be_the_only_one_with_a_write() -> None:
-    """If the node is down, nobody else could get the write. Then it counts as lost."""
-    for away in (False, True):
+    """Only if the node is removed while it is down does the write count as lost."""
+    for away, removed in ((False, ()), (True, ()), (True, ("n1",))):
         run = Changing()
         run.adopt(STEADY)
         run.put("n1")
         if away:
             run.up.discard("n1")
-        for layout in (COMING, GOING, AFTER):
+        for layout in (COMING.with_removed(removed), GOING.with_removed(removed), AFTER):
             run.adopt(layout, "n2", "n3", "n4")
         assert list(run.world.absent) == ["n1"]
         assert "n1" not in run.registry.mirrors
-        assert run.broken() == ([] if away else ["I16"])
-        assert bool(run.registry.losses.unkeepable) == away
+        assert run.broken() == ([] if removed else ["I16"])
+        assert bool(run.registry.losses.unkeepable) == bool(removed)
 
 
 def test_a_leaving_node_may_have_copies_that_others_have_too() -> None:

@@ -10,7 +10,8 @@ import pytest
 from dynamo.sim import run as running
 from dynamo.sim.faults.faults import draw_changes
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.run import Outcome, plan, run
+from dynamo.sim.outcome import Outcome
+from dynamo.sim.run import plan, run
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import Plan, PlannedFault
 from tests.support.sim_probe import Bench

@@ -32,8 +32,8 @@ class Mirror:
     removed or replaced such a record."""
 
     pinned: set[bytes] = attrs.field(factory=set)
-    """The digests of chunks that were named by records which the drive lost. The node may keep
-    them, because it cannot know that they are unused."""
+    """The digests of chunks that were named by rows which became corrupt. The node may keep them,
+    because it cannot know that they are unused."""
 
     rotten: dict[bytes, Record] = attrs.field(factory=dict)
     """The corrupt rows of owned keys that are not repaired yet, with the records that were in
@@ -47,15 +47,6 @@ class Mirror:
         parts = [fragment.as_record() for fragment in self.fragments.values()]
         kept = (*self.records.values(), *self.held.values(), *parts)
         return {digest for record in kept for digest in record.chunk_digests()}
-
-    def named_unlike(self, other: Mirror) -> set[bytes]:
-        """Return the chunk digests of all rows that another mirror lacks or has changed."""
-        unlike = Mirror(
-            {row: r for row, r in self.records.items() if other.records.get(row) != r},
-            {row: r for row, r in self.held.items() if other.held.get(row) != r},
-        )
-        unlike.fragments = {r: f for r, f in self.fragments.items() if other.fragments.get(r) != f}
-        return unlike.named()
 
     def note_hint(self, row: bytes, there: bool, away: bool) -> None:
         """Record that a commit wrote a hint, or removed it if `there` is False.

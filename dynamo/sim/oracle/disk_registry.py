@@ -394,20 +394,23 @@ class DiskRegistry:
 
     # Drives that lost durable data.
 
-    def reread(self, name: str, view: Any) -> None:
+    def reread(self, name: str, view: Any) -> bool:
         """Replace the mirror of a drive whose data changed without a commit.
 
-        `view` shows what the drive holds now.
+        `view` shows what the drive holds now. Return True if it has a corrupt row.
         """
         before = self.mirrors[name]
-        now = Mirror()
-        for table, kept in (("records", now.records), ("held", now.held)):
+        now, has_corrupt_row = Mirror(), False
+        tables = ("records", before.records, now.records), ("held", before.held, now.held)
+        for table, had, kept in tables:
             for row, data in view.scan(table, b""):
                 if data:
                     found = record_rows.decode(table, row, data)
                     kept[row] = found.record
                     if found.is_corrupt:
                         self._damaged.add(row)
+                        before.pinned |= had.get(row, EMPTY).chunk_digests()
+                        has_corrupt_row = True
                     if found.is_corrupt and kept is now.records:
                         # The node can get this record back from the other owners.
                         now.rotten[row] = before.seems(row)
@@ -426,12 +429,12 @@ class DiskRegistry:
         self._before_loss[name] = old
         old.fragments = before.fragments
         self.coded.reread(name, old, before, view)
-        before.pinned |= old.named_unlike(before)
         for row in dict.fromkeys((*now.records, *now.held)):
             self.losses.note_put_back(name, row, old.known(row), before.known(row))
         for row in dict.fromkeys((*old.records, *old.held)):
             self.dirty[row] = self.touched[row] = None
             self.losses.note_lost(row, old.known(row), before.known(row))
+        return has_corrupt_row
 
     # Texts for reports.
 

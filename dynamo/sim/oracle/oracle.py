@@ -108,8 +108,8 @@ class Oracle:
         self.live.spoiled[name] = self.world.schedule.now
         if not knowing:
             self.live.emptied[name] = self.world.schedule.now
-        self.live.damaged[name] = self.world.hosts[name].starts
-        self.registry.reread(name, self.world.hosts[name].drive.view())
+        if self.registry.reread(name, self.world.hosts[name].drive.view()):
+            self.live.damaged[name] = self.world.hosts[name].starts
 
     @property
     def layout(self) -> Layout:

@@ -4,8 +4,7 @@ The oracle learns the layouts from the drives. If any drive adopts a layout, it 
 two drives must not adopt different layouts with the same version.
 
 When a node has left the ring, its drive does not count any more, and its data must be on other
-drives. Data that only this node had is excused if the node was down, because it could not hand it
-over.
+drives. Data that only this node had is excused only if it was removed while it was down.
 """
 
 from __future__ import annotations
@@ -120,7 +119,7 @@ class RingChecks:
             self.moving.go_over(before, {*self._unseen, *self.live.spoiled})
         for gone in before.names():
             if not layout.knows(gone) and gone not in self.world.absent:
-                self.departed(gone)
+                self.departed(gone, is_removed=gone in before.removed)
         if layout.stage == "steady" or not before.version:
             # The owners have changed, so every row has to be compared again.
             rows = (row for mirror in self._registry.mirrors.values() for row in mirror.records)
@@ -313,18 +312,18 @@ class RingChecks:
     def _counts(self, v: Write, r: int, w: int, n: int) -> bool:
         """Return True if strict reads in the new ring must find this write."""
         asked = w if v.w is None else v.w
-        lost = [*self.live.spoiled.values(), *self.live.departed.values()]
+        lost = [*self.live.spoiled.values(), *self.live.removed.values()]
         return (
             v.quorum in (None, "strict") and r + asked > n and not any(at >= v.begun for at in lost)
         )
 
     # Nodes that leave.
 
-    def departed(self, gone: str) -> None:
+    def departed(self, gone: str, *, is_removed: bool = False) -> None:
         """Stop following a node that has left the ring, and check that its data is on other
         drives."""
         registry, world = self._registry, self.world
-        excused = gone in self._unseen
+        excused = is_removed and gone in self._unseen
         world.absent[gone] = None
         world.since.pop(gone, None)
         self._held.pop(gone, None)
@@ -336,6 +335,7 @@ class RingChecks:
         registry.coded.departed(gone, mirror, is_excused=excused)
         rows = dict.fromkeys((*mirror.records, *mirror.held))
         if excused:
+            self.live.removed[gone] = world.schedule.now
             for row in rows:
                 registry.gone_with(row, mirror.known(row))
             return
