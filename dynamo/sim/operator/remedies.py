@@ -25,7 +25,7 @@ POLL_S = 6.0
 STALLED_S = 24.0
 """After so long without a remedy, the operator also reads the problems of all nodes."""
 
-STUCK_S = 180.0
+STUCK_S = 120.0
 """After so long without a remedy, the change counts as stuck."""
 
 
@@ -49,7 +49,7 @@ class Remedies:
     def finish_changes(self) -> bool:
         """Follow the cluster's advice until no change is left. Return False if one is stuck."""
         cluster, world = self.cluster, self.cluster.world
-        since, end = world.elapsed(), world.elapsed() + 5 * STUCK_S
+        since, end = world.elapsed(), world.elapsed() + 8 * STUCK_S
         while not world.run_until(lambda: not cluster.why_changing(), 0.5, POLL_S):
             self.checks.check_report()
             advice = self._read_advice(is_stalled=world.elapsed() - since >= STALLED_S)

@@ -105,7 +105,7 @@ class World:
         self.hosts: dict[str, Host] = {}
         self.calm_since: float | None = self.schedule.now
         """Virtual time since which no fault is active, or None while one is."""
-        self._settings = settings or {}
+        self._settings, self._founders = settings or {}, founders or size
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
@@ -144,7 +144,7 @@ class World:
 
     def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
-        seeds = ["10.0.0.2", "10.0.0.3"][: len(self.counts)]
+        seeds = ["10.0.0.2", "10.0.0.3"][: self._founders]
         host = host_of(name)
         if not is_first(name):
             seeds = [self.hosts[host].machine.ip]
