@@ -5,4 +5,4 @@ each, and `node` puts them together. docs/ARCHITECTURE.md has the picture, and f
 read through the files.
 """
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"

@@ -18,9 +18,9 @@ import pytest_twisted
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, RELEASES, SECOND, Release, each_release
+from tests.support.releases import FIRST, SECOND, Release, each_release
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 NAMES = ("n1", "n2", "n3", "n4")
 BUCKETS = {
@@ -175,7 +175,7 @@ class Upgrade:
         """Let a node hand over its files and end."""
         await self.load.drain(name)
         await self.ask(202, name, "POST", "/v1/cluster/leave")
-        assert await self.cluster[name].ended(60) == 0
+        assert await self.cluster[name].ended() == 0
 
     async def go_back(self, name: str, release: Release, code: Path) -> None:
         """Give a node its earlier release, as docs/UPGRADING.md says."""
@@ -241,10 +241,8 @@ async def running(
         await cluster.close()
 
 
-@pytest.mark.parametrize(
-    "secret", [None, pytest.param(SECRET, marks=pytest.mark.long, id="secret")]
-)
-@each_release(long_before=RELEASES[-1].protocol)
+@pytest.mark.parametrize("secret", [None, pytest.param(SECRET, id="secret")])
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_clients_do_not_notice_an_upgrade(
     tmp_path: Path, release: Release, secret: str | None
@@ -265,7 +263,6 @@ async def test_clients_do_not_notice_an_upgrade(
         assert before - await upgrade.describe_answers("n1") == set()
 
 
-@pytest.mark.long
 @each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
@@ -283,7 +280,6 @@ async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release
         await upgrade.use_contexts()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("asked", ["n1", "n2"], ids=["new", "old"])
 @pytest_twisted.ensureDeferred
 async def test_a_dead_member_is_removed_beside_the_first_release(
@@ -307,7 +303,6 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
         await cluster.close()
 
 
-@pytest.mark.long
 @each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_last_old_member_restarts_and_another_goes_back(
@@ -323,7 +318,6 @@ async def test_the_last_old_member_restarts_and_another_goes_back(
         await upgrade.use_contexts()
 
 
-@pytest.mark.long
 @each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: Release) -> None:
@@ -336,7 +330,6 @@ async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: R
             await upgrade.go_back(name, release, old)
 
 
-@pytest.mark.long
 @each_release(before=CONDITIONAL_WRITES)
 @pytest_twisted.ensureDeferred
 async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_back(
@@ -369,7 +362,6 @@ async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_ba
         await upgrade.start(n4, ROOT)
 
 
-@pytest.mark.long
 @each_release(since=SECOND.protocol)
 @pytest_twisted.ensureDeferred
 async def test_versions_and_parts_of_s3_survive_an_upgrade(
@@ -406,7 +398,6 @@ async def test_versions_and_parts_of_s3_survive_an_upgrade(
                     assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
     tmp_path: Path,

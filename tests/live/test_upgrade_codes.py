@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
+from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.support.processes import ROOT, Cluster, until
 from tests.support.releases import Release, each_release
 
@@ -17,7 +18,7 @@ BUCKET = "/v1/buckets/photos"
 CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
 
 
-@each_release()
+@each_release(before=CODED_FILES)
 @pytest_twisted.ensureDeferred
 async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
     cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})

@@ -21,7 +21,7 @@ from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, 
 from tests.support.receiver import notification, rule
 from tests.support.releases import Release, each_release
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
 NAMES = ("n1", "n2", "n3")
 BUCKET = "/v1/buckets/photos"

@@ -9,7 +9,9 @@ import subprocess
 import sys
 import tarfile
 import warnings
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import attrs
 import pytest
@@ -19,8 +21,9 @@ from dynamo.kernel.wire.protocol import (
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
     RESERVED_DOTS,
+    TWIN_TRIES,
 )
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, START_S
 
 GIT = ("git", "-C", str(ROOT))
 LEFT_OUT = (":!bench", ":!docs", ":!tests")
@@ -38,14 +41,7 @@ class Release:
     def unpack(self, parent: Path) -> Path:
         """Return a new folder in `parent` with the code of this release."""
         self._require_commit()
-        packed = subprocess.check_output([*GIT, "archive", self.commit, "--", *LEFT_OUT])
-        folder = parent / self.name
-        with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
-            archive.extractall(folder)
-        found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
-        assert Path(found).is_relative_to(folder)
-        return folder
+        return Path(shutil.copytree(_build(self.commit).name, parent / self.name))
 
     def _require_commit(self) -> None:
         """Without the commit, skip the test and warn. In CI, where nobody reads that, fail it."""
@@ -67,6 +63,20 @@ class Release:
         pytest.skip(message)
 
 
+@cache
+def _build(commit: str) -> TemporaryDirectory[str]:
+    """Extract a commit and compile what a node imports. The folder lasts as long as the process."""
+    packed = subprocess.check_output([*GIT, "archive", commit, "--", *LEFT_OUT])
+    temporary = TemporaryDirectory(prefix="dynamo-release-")
+    folder = Path(temporary.name).resolve()
+    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(folder)
+    found = run_python(folder, "-c", "import dynamo.node, dynamo.tap; print(dynamo.__file__)")
+    assert Path(found).is_relative_to(folder)
+    return temporary
+
+
 FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0", FORWARDED_WRITES)
 """The package `dynamo`. It forwards writes, and has neither S3 nor the command `dynamo`."""
 SECOND = Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716", RESERVED_DOTS)
@@ -75,18 +85,14 @@ RELEASES = (
     SECOND,
     Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", CONDITIONAL_WRITES),
     Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", HOSTS_AND_FEEDS),
+    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", TWIN_TRIES),
 )
 
 
-def each_release(
-    since: int = FIRST.protocol, before: int = sys.maxsize, long_before: int = 0
-) -> pytest.MarkDecorator:
-    """Run a test with each `release` whose protocol is in this range.
-
-    With a protocol below `long_before`, the test has the mark `long`.
-    """
+def each_release(since: int = FIRST.protocol, before: int = sys.maxsize) -> pytest.MarkDecorator:
+    """Run a test with each `release` whose protocol is in this range, in the second tier."""
     chosen = [
-        pytest.param(each, id=each.name, marks=[pytest.mark.long] * (each.protocol < long_before))
+        pytest.param(each, id=each.name, marks=pytest.mark.long)
         for each in RELEASES
         if since <= each.protocol < before
     ]
@@ -102,7 +108,7 @@ def run_python(code: Path, *arguments: str, **environment: str) -> str:
         capture_output=True,
         text=True,
         check=False,
-        timeout=60,
+        timeout=START_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.strip()

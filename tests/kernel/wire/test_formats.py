@@ -25,6 +25,8 @@ RELEASED = {
     "format 4": "260f8fe0bf2862e1",
     "protocol 4": "3e5c1b7ed5df306d",
     "format 5": "f29ca60e71028262",
+    "protocol 5": "c7bc91117e42d58e",
+    "format 7": "cc52bb12eb398c6c",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
