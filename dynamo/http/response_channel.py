@@ -50,6 +50,8 @@ TCP_ESTABLISHED = 1
 def has_ended(handle: socket.socket) -> bool:
     """Return True if either side has closed a TCP connection, even behind unread bytes. This needs
     Linux."""
+    if sys.platform != "linux":
+        return False
     return handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
 
 

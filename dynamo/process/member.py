@@ -37,10 +37,11 @@ def run() -> None:
     while not orders:
         orders += decoder.feed(os.read(supervisor_messages.ORDERS, 65536) or sys.exit(1))
     start, *early = orders
-    core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
-    if core is not None and not start.disks:
-        with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
-            os.sched_setaffinity(0, {core})
+    if sys.platform == "linux":
+        core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
+        if core is not None and not start.disks:
+            with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
+                os.sched_setaffinity(0, {core})
     out = logging.LogPipe(supervisor_messages.LOG, is_private=start.is_log_private)
     observer = logging.observer(out, "json", start.host.config.log.level)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)

@@ -22,11 +22,11 @@ from dynamo.runtime.worker_threads import Run
 if TYPE_CHECKING:
     from dynamo.node import Node
 
-NODE_CLOCK: Callable[[], float] = (
-    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
-)
+NODE_CLOCK: Callable[[], float] = time.monotonic
 """The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
 node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
+if sys.platform == "linux":
+    NODE_CLOCK = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 
 def make_real_node(

@@ -12,6 +12,7 @@ from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.directory.identity import check_directory
+from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -19,6 +20,9 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.storage.state.store_format import COMPRESSED_CHUNKS, raise_format
+from dynamo.log import make_logger
+
+log = make_logger()
 
 COMMIT_S = 60.0
 """Seconds of one commit after which further writes are refused, so that they cannot fill the
@@ -47,8 +51,13 @@ class StorageParts:
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)
         self.node_state.load()
-        if settings.node.compress:
+        if settings.node.compress and HAS_ZSTD:
             self.chunks.before_compressing = self._note_compression
+        elif settings.node.compress:
+            log.warn(
+                "Compression is off, because this Python has no zstd module. Use a Python that "
+                "was built with libzstd, or remove node.compress from the configuration."
+            )
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
         self.buckets = BucketTable(self.engine, self.committer)

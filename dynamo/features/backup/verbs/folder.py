@@ -10,6 +10,7 @@ import errno
 import fcntl
 import os
 import secrets
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -325,7 +326,8 @@ def _write(root: Path, file: Path, data: bytes) -> None:
                 out.write(data)
                 out.flush()
                 os.fsync(out.fileno())
-                if hasattr(os, "posix_fadvise"):  # A check is to read the disk, not the cache.
+                if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
+                    # A later check must read the disk, not the cache.
                     os.posix_fadvise(out.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             file.parent.mkdir(exist_ok=True)
             temporary.replace(file)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
+import sys
 from array import array
 from collections import deque
 from collections.abc import Callable
@@ -112,6 +113,8 @@ def link_address(token: str, index: int) -> str:
 
 def is_own_user(connected: socket.socket) -> bool:
     """Return True if the process at the other end runs as the same user as this one."""
+    if sys.platform != "linux":
+        return False
     told = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return bool(_CREDENTIALS.unpack(told)[1] == os.geteuid())
 

@@ -8,21 +8,29 @@ many changes will never be begun. The counter is an `eventfd`, which wakes nobod
 from __future__ import annotations
 
 import os
+import sys
 
 
 class TicketCounter:
     """The counter with the descriptor `handle`, or a new one. It has to be closed."""
 
+    handle: int
+
     def __init__(self, handle: int | None = None) -> None:
+        if sys.platform != "linux":
+            raise NotImplementedError("A node with several processes requires Linux.")
         flags = os.EFD_SEMAPHORE | os.EFD_NONBLOCK | os.EFD_CLOEXEC
         self.handle = os.eventfd(0, flags) if handle is None else handle
 
     def add(self) -> None:
         """Add a ticket."""
-        os.eventfd_write(self.handle, 1)
+        if sys.platform == "linux":
+            os.eventfd_write(self.handle, 1)
 
     def take(self) -> bool:
         """Take a ticket. Return False if none is left."""
+        if sys.platform != "linux":
+            return False
         try:
             os.eventfd_read(self.handle)
         except BlockingIOError:

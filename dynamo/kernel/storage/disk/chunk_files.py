@@ -25,10 +25,15 @@ from itertools import accumulate, pairwise
 
 from awscrt.checksums import combine_crc32c, crc32c
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
+try:
+    if sys.version_info >= (3, 14):
+        from compression import zstd
+    else:
+        from backports import zstd
+except ImportError:  # The module is optional when CPython is built.
+    HAS_ZSTD = False
 else:
-    from backports import zstd
+    HAS_ZSTD = True
 
 BLOCK_BYTES = 64 * 1024
 """The 16 checksums of a chunk are as many as an inode of ext4 has room for."""
@@ -49,7 +54,7 @@ _ENTRY = struct.Struct("<II")
 """The end of a block's frame in the file, and the checksum of the block."""
 
 _HEAD_BYTES_MAX = 4096
-_WINDOW: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 20}
+_WINDOW_LOG_MAX = 20
 """Keeps a damaged frame from asking for much memory."""
 
 
@@ -180,11 +185,17 @@ def _table(digest: bytes, stored: bytes) -> tuple[list[int], list[int]]:
 
 
 def _unpack(stored: bytes | memoryview, bounds: list[int]) -> bytes:
-    """Return the blocks in the frames between these bounds, or b"" if one is damaged."""
+    """Return the blocks in the frames between these bounds, or b"" if one is damaged.
+
+    Raises `OSError` without zstd, so that an intact chunk is not discarded as corrupt.
+    """
+    if not HAS_ZSTD:
+        raise OSError(errno.ENOTSUP, "it is compressed, and this Python has no zstd module")
+    options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
     view = memoryview(stored)
     try:
         return b"".join(
-            zstd.ZstdDecompressor(options=_WINDOW).decompress(view[at:end], BLOCK_BYTES)
+            zstd.ZstdDecompressor(options=options).decompress(view[at:end], BLOCK_BYTES)
             for at, end in pairwise(bounds)
         )
     except zstd.ZstdError:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import mmap
 import os
 import struct
+import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import NamedTuple
@@ -252,7 +253,7 @@ class LmdbFile:
             except OSError as error:
                 if error.errno not in BAD_SECTOR:
                     raise OSError(error.errno, error.strerror, self._path) from None
-            if hasattr(os, "posix_fadvise"):
+            if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
                 # The system reads many pages at once, and one bad sector may fail them all.
                 os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
                 os.posix_fadvise(

@@ -98,7 +98,7 @@ class LmdbPages:
         self._map: mmap.mmap | None = None
         self._shorts = memoryview(b"").cast("H")
         """The map as numbers of 2 bytes."""
-        if self._can_touch:
+        if sys.platform == "linux" and self._can_touch:
             os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
 
     def close(self) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dynamo.errors import Corrupt, StorageFault
+from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.row_codec import META, ROW_FORMAT
 
@@ -87,6 +88,11 @@ def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
 
     `facts` are the rows of `meta` that say who the node is. A new store has none.
     """
+    if number == COMPRESSED_CHUNKS and not HAS_ZSTD:
+        raise StorageFault(
+            "The data directory holds compressed files, and this Python has no zstd module. "
+            "Use a Python that was built with libzstd. The data is unchanged."
+        )
     found = list(facts)
     if number in FORMATS or not (number or found):
         return
