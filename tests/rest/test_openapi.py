@@ -18,12 +18,6 @@ from tests.support.processes import ROOT
 from tests.support.routes import find_apis
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
-NEVER_DONE = {"remove_member", "change_disks", "rotate_secret"}
-"""Operations that cannot succeed in the check, whose cluster has no dead node, disk or secret."""
-
-FOR_THE_COMMAND = "/v1/backup/"
-"""No generated body is a request of `dynamo backup`, so only the errors of these are checked."""
-
 
 @pytest.fixture(scope="module")
 def node() -> S3Cluster:
@@ -113,9 +107,5 @@ def test_schemathesis_finds_no_answer_that_contradicts_the_document(document: An
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     succeeded = set(re.findall(r"^(\w+) (?:2\d\d|303):", done.stdout, re.M))
-    names = {
-        operation["operationId"]
-        for place, operation in operations(document).items()
-        if not any(part.startswith(FOR_THE_COMMAND) for part in place)
-    }
-    assert names - succeeded <= NEVER_DONE, "If one is new, `Subject.aim` must find it a target."
+    names = {operation["operationId"] for operation in operations(document).values()}
+    assert names == succeeded, "A new operation needs `Subject.aim` or `scripted_operations`."

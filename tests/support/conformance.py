@@ -16,6 +16,8 @@ import sys
 from collections import Counter
 from copy import deepcopy
 from io import BytesIO
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import hypothesis
@@ -27,7 +29,9 @@ from schemathesis import GenerationMode, checks
 from schemathesis.core import NOT_SET
 from urllib3 import HTTPResponse
 
+from tests.support import scripted_operations
 from tests.support.cluster import API_PORT
+from tests.support.examples import ignore_source_constants
 from tests.support.s3 import ADMIN, WITH_KEYS, request_of
 from tests.support.sites import Site
 
@@ -189,6 +193,23 @@ def check_operation(subject: Subject, operation: Any, seed: int, examples: int) 
     return statuses
 
 
+def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
+    """Check the responses to `scripted_operations`, and print a line for each."""
+    site = scripted_operations.make_site(data_dir)
+
+    def send(method: str, path: str, body: bytes) -> bytes:
+        headers = {"Authorization": f"Bearer {ADMIN}"}
+        request = requests.Request(method, f"http://localhost{path}", headers, data=body)
+        answer, operation = SimulatedNetwork(site).send(request.prepare()), schema[path][method]
+        assert answer.ok, (path, answer.text)
+        operation.Case().validate_response(answer, [getattr(checks, name) for name in CHECKS])
+        print(operation.definition.raw["operationId"], f"{answer.status_code}:1")
+        return answer.content
+
+    scripted_operations.back_up_and_restore(send)
+    scripted_operations.administer(send, site, disk)
+
+
 def main() -> int:
     """Check all operations, print a line for each, and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
@@ -196,8 +217,11 @@ def main() -> int:
     parser.add_argument("--examples", type=int, default=6, help="requests for each operation")
     parser.add_argument("--only", default="", help="a part of the operations' names")
     given = parser.parse_args()
+    ignore_source_constants()
     subject, failed = Subject(), 0
     config = schemathesis.Config.from_dict({"generation": {"with-security-parameters": False}})
+    # A list with too many items may exceed the size limit of the body first.
+    config.projects.default.checks.negative_data_rejection.expected_statuses.append("413")
     document = subject.call("accessKey", "GET", "/openapi.json")
     schema = schemathesis.openapi.from_dict(document, config=config)
     schema.validate()
@@ -214,6 +238,8 @@ def main() -> int:
             except (AssertionError, BaseExceptionGroup) as error:
                 print(name, "FAILED", *getattr(error, "exceptions", ()), error)
                 failed += 1
+    with TemporaryDirectory() as data_dir, TemporaryDirectory() as disk:
+        check_scripted(schema, Path(data_dir), Path(disk))
     return 1 if failed else 0
 
 

@@ -6,6 +6,8 @@ import base64
 import errno
 import hashlib
 import json
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -194,3 +196,55 @@ def test_a_log_that_fails_stops_no_delete_and_is_a_problem(monkeypatch: pytest.M
 )
 def test_a_wrong_parameter_is_refused(store: Audited, query: str) -> None:
     assert store.ask("GET", f"/v1/audit?{query}", headers=AS_ADMIN, port=API_PORT).status == 400
+
+
+def test_an_entry_has_the_exact_time_the_address_and_the_status(tmp_path: Path) -> None:
+    store = Audited(1, log={"audit": str(tmp_path / "audit.log")})
+    store.cluster.pass_time(3.217)
+    before = store.cluster.wall_ms()
+    store.app("DELETE", "/box")
+    moments = (
+        datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds")
+        for ms in range(before, store.cluster.wall_ms() + 1)
+    )
+    store.cluster.pass_time(2)
+    (found,) = store.told("only=deletes", "time", "address", "status")
+    assert found in [(moment.replace("+00:00", "Z"), "127.0.0.1", 204) for moment in moments]
+    line = (tmp_path / "audit.log").read_text().splitlines(keepends=True)[-1]
+    assert line.endswith("}\n")
+    assert json.loads(line)["time"] == found[0]
+
+
+def test_refusals_of_read_only_revoked_and_missing_keys_are_recorded() -> None:
+    store, path = Audited(1), "/v1/buckets/box/objects/k%20%C3%A9"
+    reader = store.make_key("reader")
+    as_reader = {"Authorization": "Bearer {id}.{secret}".format(**reader)}
+    ask = partial(store.ask, port=API_PORT)
+    ask("PUT", f"/v1/buckets/box/keys/{reader['id']}", b'{"right": "read"}', store.signed)
+    before = len(store.told(""))
+    assert ask("PUT", path, b"x", store.signed).status == 200
+    assert ask("GET", path, headers=as_reader).status == 200
+    assert ask("GET", "/v1/cluster", headers=AS_ADMIN).status == 200
+    assert len(store.told("")) == before
+
+    ask("PUT", path, b"y", as_reader)
+    ask("GET", "/v1/keys")
+    ask("DELETE", f"/v1/keys/{reader['id']}", headers=AS_ADMIN)
+    ask("GET", path, headers=as_reader)
+    route, target = "/v1/buckets/<bucket>/objects/<rest:key>", "/v1/buckets/box/objects/k é"
+    assert store.told("", "key", "action", "target", "outcome")[before:] == [
+        (reader["id"], f"PUT {route}", target, "refused"),
+        ("nobody", "GET /v1/keys", "/v1/keys", "refused"),
+        ("admin", "DELETE /v1/keys/<key_id>", f"/v1/keys/{reader['id']}", "done"),
+        ("nobody", f"GET {route}", target, "refused"),
+    ]
+
+
+def test_the_removal_of_a_node_is_recorded() -> None:
+    store = Audited(4)
+    store.cluster.nodes["n4"].kill()
+    store.cluster.pass_time(30)
+    answer = store.ask("POST", "/v1/cluster/remove", b'{"name": "n4"}', AS_ADMIN, port=API_PORT)
+    assert answer.status == 202, answer
+    last = store.told("", "key", "action", "kind", "outcome")[-1]
+    assert last == ("admin", "POST /v1/cluster/remove", "change", "done")

@@ -5,9 +5,16 @@ from __future__ import annotations
 import tempfile
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
@@ -155,9 +162,8 @@ PROFILE = settings(
     stateful_step_count=20,
     suppress_health_check=list(HealthCheck),
 )
-TestLmdbAgainstADictionary = LmdbMachine.TestCase
-TestLmdbAgainstADictionary.settings = PROFILE
-TestMemoryAgainstADictionary = MemoryMachine.TestCase
-TestMemoryAgainstADictionary.settings = PROFILE
-TestSimAgainstADictionary = SimMachine.TestCase
-TestSimAgainstADictionary.settings = PROFILE
+
+
+@pytest.mark.parametrize("machine", [LmdbMachine, MemoryMachine, SimMachine])
+def test_an_engine_behaves_like_a_dictionary(machine: type[RuleBasedStateMachine]) -> None:
+    run_state_machine_as_test(machine, settings=PROFILE)

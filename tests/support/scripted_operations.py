@@ -1,0 +1,80 @@
+"""Successful requests for the operations whose input schemathesis cannot guess.
+
+They need a MessagePack body, a real folder, a cluster secret or a dead node.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dynamo.features.backup.rules import exchange
+from dynamo.features.backup.rules.saved import Catalog, SavedBucket
+from dynamo.kernel.wire.node_info import DiskSpace
+from tests.support.s3 import ADMIN, API_PORT
+from tests.support.sites import Site
+
+Send = Callable[[str, str, bytes], bytes]
+"""Takes a method, a path and a body. Checks the response, and returns its body."""
+
+SECRET = "Vq3kX8tLw2ZpR7mC5hYb9NdJ4sGf6AeU"
+CONTENT = bytes(range(256)) * 400
+
+
+def make_site(folder: Path) -> Site:
+    """Return four nodes with a secret, and a bucket with one file."""
+    site = Site(
+        size=4,
+        access="keys",
+        cluster={"admin_token": ADMIN, "secret": SECRET},
+        node={"data_dir": str(folder)},
+    )
+    headers = {"Authorization": "Bearer {id}.{secret}".format(**site.make_key("owner"))}
+    site.call("PUT", "/v1/buckets/saved", status=201, **headers)
+    site.ask("PUT", "/v1/buckets/saved/objects/file", CONTENT, headers, port=API_PORT)
+    return site
+
+
+def back_up_and_restore(send: Send) -> None:
+    def post(route: str, request: msgspec.Struct, returns: Any = None, content: bytes = b"") -> Any:
+        body = send("POST", f"/v1/backup/{route}", exchange.frame(request) + content)
+        return body if returns is None else msgspec.msgpack.decode(body, type=returns)
+
+    (saved,) = msgspec.msgpack.decode(send("GET", "/v1/backup/catalog", b""), type=Catalog).buckets
+    source = saved.name, saved.id
+    post("changes", exchange.ChangesWanted(*source))
+    (record,) = post("listing", exchange.ListingWanted(*source), exchange.ListedRecords).records
+    name, (version,) = (record.key, record.version_id), record.versions
+    post("records", exchange.RecordsWanted(*source, [name]))
+    wanted = exchange.ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
+    assert post("content", wanted) == CONTENT
+
+    post("entries", exchange.EntriesToRestore())
+    renamed = msgspec.structs.replace(saved, name="restored")
+    target = "restored", post("buckets", exchange.BucketToRestore(renamed), SavedBucket).id
+    post("files", exchange.RecordsToRestore(*target, []))
+    upload = post(
+        "uploads", exchange.UploadWanted(*target, "file", "0" * 32), exchange.SegmentUpload
+    )
+    segment = exchange.SegmentToStore(*target, "file", upload.id, 1)
+    post("segments", segment, content=bytes(exchange.SEGMENT_BYTES))
+    post("finish", exchange.BucketToFinish(*target, {}))
+
+
+def administer(send: Send, site: Site, disk: Path) -> None:
+    def post(path: str, **fields: Any) -> None:
+        send("POST", path, json.dumps(fields).encode())
+
+    first, *_, last = site.names
+    for node in site.cluster.up:
+        node.self_check.room.store.disk.health.space = DiskSpace(10**11, 10**11, node.name)
+    post("/v1/disks", node=first, add=str(disk), force=True, dry_run=True)
+    site.cluster.nodes[last].kill()
+    site.cluster.pass_time(30)
+    post("/v1/cluster/remove", name=last)
+    site.cluster.pass_time(30)
+    post("/v1/secret/rotate")
