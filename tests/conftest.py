@@ -1,7 +1,7 @@
-"""The hypothesis profiles and the browser of all tests.
+"""The plugins, Hypothesis profiles and fixtures of all tests.
 
-Tests try the same examples on each machine. `--hypothesis-profile=all` tries more and new ones, as
-`make test-long` does. Without Chromium, tests in a browser are skipped.
+The default profile tries the same examples on every machine. `--hypothesis-profile=all` draws more
+and new ones, for `make explore`.
 """
 
 from __future__ import annotations
@@ -11,11 +11,12 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.internal.conjecture import providers
 
 from tests.support.browser import Browser, find_chromium
-from tests.support.examples import ALL, FEW
+from tests.support.examples import ALL, FEW, ignore_source_constants
 from tests.support.random_seeds import draw_new_seed
+
+pytest_plugins = ["tests.support.census", "tests.support.prerequisites"]
 
 # No result depends on the speed of the machine, or on the profile that hypothesis picks in CI.
 _PATIENT = settings(
@@ -30,9 +31,7 @@ settings.load_profile("few")
 def pytest_configure() -> None:
     """Fix the examples or draw a new seed, and let the garbage collector run less often."""
     if settings().derandomize:
-        # Hypothesis also draws the constants of all imported modules. So a test would get other
-        # examples alone than after other tests, and others after each change of the source.
-        vars(providers)["is_local_module_file"] = lambda path: False
+        ignore_source_constants()
     else:
         draw_new_seed()
     gc.set_threshold(50_000, 20, 50)
@@ -56,6 +55,6 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Browser]:
     if find_chromium() is None:
-        pytest.skip("There is no Chromium. On Debian: apt install chromium")
+        pytest.skip("chromium is not installed")
     with Browser() as running:
         yield running

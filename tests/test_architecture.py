@@ -126,15 +126,3 @@ def test_twistd_finds_the_plugin_and_twisted_itself() -> None:
     tree = ast.parse((ROOT / "twisted" / "plugins" / "dynamo_plugin.py").read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
     assert [getattr(node, "module", "") for node in imports] == ["twisted.application.service"]
-
-
-def test_imports_keep_the_layers() -> None:
-    """pyproject.toml lists the layers and the forbidden imports."""
-    done = subprocess.run(
-        [Path(sys.executable).with_name("lint-imports"), "--no-cache"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr

@@ -60,8 +60,8 @@ def test_constraints_have_an_allowed_version_of_every_dependency() -> None:
     lines = (ROOT / "constraints.txt").read_text().splitlines()
     pinned = dict(line.split("==") for line in lines if not line.startswith("#"))
     versions = {canonicalize_name(name): version for name, version in pinned.items()}
-    needed, _ = requirements()
-    for requirement in map(Requirement, needed):
+    needed, tools = requirements()
+    for requirement in map(Requirement, needed + tools):
         assert requirement.specifier.contains(versions[canonicalize_name(requirement.name)])
 
 

@@ -55,6 +55,7 @@ def objects_of_chart(*options: str) -> list[dict[str, Any]]:
     return list(yaml.safe_load_all(run("helm", "template", "store", CHART, *options)))
 
 
+@pytest.mark.long
 def test_the_pods_of_the_chart_find_each_other(tmp_path: Path) -> None:
     run("helm", "lint", "--strict", CHART)
     (nodes,) = (each["spec"] for each in objects_of_chart() if each["kind"] == "StatefulSet")
@@ -70,6 +71,7 @@ def test_the_pods_of_the_chart_find_each_other(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("guard", ["true", "null"], ids=["default", "values of 0.3.0"])
+@pytest.mark.long
 def test_only_the_jobs_of_the_chart_replace_pods(guard: str) -> None:
     made = objects_of_chart("--set", f"guardUpgrades={guard}")
     (nodes,) = (each["spec"] for each in made if each["kind"] == "StatefulSet")
@@ -87,12 +89,14 @@ def test_only_the_jobs_of_the_chart_replace_pods(guard: str) -> None:
     assert sorted(phases) == [(p, f"{p}-upgrade,{p}-rollback") for p in ("post", "pre")]
 
 
+@pytest.mark.long
 def test_the_chart_can_do_without_jobs_and_roles() -> None:
     made = objects_of_chart("--set", "guardUpgrades=false")
     assert {each["kind"] for each in made} == {"PodDisruptionBudget", "Service", "StatefulSet"}
     assert not any("updateStrategy" in each["spec"] for each in made)
 
 
+@pytest.mark.long
 def test_prometheus_takes_the_rules_and_the_queries_of_the_dashboard(tmp_path: Path) -> None:
     run("promtool", "check", "config", "--syntax-only", CONF / "prometheus/prometheus.yml")
     panels = json.loads(DASHBOARD.read_text())["panels"]

@@ -1,4 +1,4 @@
-"""`make test` tries the same examples everywhere, and `make test-long` new ones."""
+"""`make test` tries the same examples everywhere, and `make explore` new ones."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def draw(folder, *options, **variables):
 
 
 @pytest.mark.long
-def test_only_the_long_run_draws_new_examples(tmp_path):
+def test_only_exploration_draws_new_examples(tmp_path):
     usual = draw(tmp_path)
     assert len(usual) == 200
     assert draw(tmp_path, CI="1", PYTHONHASHSEED="7", IMPORTED="dynamo.errors") == usual

@@ -16,11 +16,13 @@ from tests.support.served_cluster import ServedCluster
 Open = Callable[..., Page]
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run these tests among the live ones: they start a browser, and some measure time."""
+    """Run these tests among the live ones of the second tier."""
     for item in items:
         if "tests/browser" in item.path.as_posix():
             item.add_marker(pytest.mark.live)
+            item.add_marker(pytest.mark.long)
 
 
 @pytest.fixture

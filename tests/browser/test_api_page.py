@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.browser.conftest import Open
 from tests.support.served_cluster import ServedCluster
 
@@ -11,7 +9,6 @@ OPEN_ALL = "document.querySelectorAll('.route > summary').forEach(each => each.c
 UNFOLD = "document.querySelectorAll('.operation details').forEach(each => { each.open = true; })"
 
 
-@pytest.mark.long
 def test_each_operation_can_be_found_and_opened(show: Open) -> None:
     page = show(ServedCluster(1), "api", width=400)
     page.wait_for_text("/create/file/")

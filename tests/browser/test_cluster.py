@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.made_up_cluster import MadeUpCluster
 from tests.support.served_cluster import PARTITIONS, ServedCluster
-
-SOON_S = 1.0
-"""A page shows an event this soon after the node has sent it."""
 
 NOTICED_S = 15.0
 """Virtual seconds in which the members find out that one of them is dead."""
@@ -54,20 +49,20 @@ def test_a_node_that_goes_away_and_comes_back_is_seen_everywhere(show: Open) -> 
     assert page.js("document.querySelectorAll('.place.gone').length") == 0
 
     cluster.kill("n3")
-    page.wait("document.querySelector('h1').innerText.startsWith('n3 is away.')", SOON_S)
+    page.wait("document.querySelector('h1').innerText.startsWith('n3 is away.')")
     assert page.js(f"{row('n3')}.innerText.includes('away for')")
     assert page.js(f"{row('n3')}.rowIndex") == 1
     assert page.js("document.querySelectorAll('.place.gone').length") == 1
     assert page.js("document.querySelectorAll('.line.keeps').length") == 3
     assert "Orange: copies on n3." in page.text(".explain")
-    page.wait("document.querySelector('.happened').innerText.includes('n3 is away')", SOON_S)
+    page.wait("document.querySelector('.happened').innerText.includes('n3 is away')")
 
     cluster.start("n3")
-    page.wait("document.querySelectorAll('.line.returns').length === 3", SOON_S)
+    page.wait("document.querySelectorAll('.line.returns').length === 3")
     assert "n3 is back. The others hand over the 453 writes that it missed." in page.text(
         ".explain"
     )
-    page.wait("document.querySelector('h1').innerText === 'All is well.'", SOON_S)
+    page.wait("document.querySelector('h1').innerText === 'All is well.'")
     page.wait("!document.querySelector('.line.returns')")
 
 
@@ -99,7 +94,6 @@ def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> Non
     assert page.text(".ring-card .card-head .dim").startswith("copies on n")
 
 
-@pytest.mark.long
 def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open) -> None:
     cluster = cluster_without(5, "n3")
     page = show(cluster)
@@ -128,7 +122,6 @@ def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open) -> None:
     assert members(cluster)["n1"] == "leaving"
 
 
-@pytest.mark.long
 def test_nodes_that_cannot_be_removed_are_to_be_replaced(show: Open) -> None:
     """Too few others would be left for all copies."""
     for count, verb in ((4, "replace"), (5, "remove")):

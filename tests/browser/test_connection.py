@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import pytest
-
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.console_server import ConsoleServer
@@ -14,9 +12,6 @@ from tests.support.served_cluster import ServedCluster
 
 Serve = Callable[[MadeUpCluster], ConsoleServer]
 
-FIRST_PICTURE_S = 1.0
-UPDATE_S = 0.016
-UPDATES = 40
 BATCHES = 1200
 """A node sends two batches of events a second, so these are ten minutes."""
 
@@ -26,16 +21,6 @@ GROWTH_MAX = 1_000_000
 HIDE = """Object.defineProperty(document, "hidden", {value: HIDDEN, configurable: true});
 document.dispatchEvent(new Event("visibilitychange"))"""
 """Lets the page believe that its tab is behind others, or in front again."""
-
-REDRAW = """import(new URL("console/app.js", location)).then(({redraw}) => new Promise(done => {
-  let left = COUNT;
-  const next = () => {
-    redraw();
-    requestAnimationFrame(() => left-- ? next() : done(true));
-  };
-  next();
-}))"""
-"""Draws the page in so many frames, one after the other."""
 
 
 def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open) -> None:
@@ -122,22 +107,17 @@ def test_a_node_of_another_version_offers_to_load_the_page_again(show: Open) -> 
     page.wait("document.querySelector('.notice')?.innerText.startsWith('n1 runs another version')")
 
 
-@pytest.mark.long
-def test_a_thousand_members_are_shown_at_once_and_updated_quickly(show: Open, serve: Serve) -> None:
-    """Processor time is measured, because other tests may keep the machine busy."""
+def test_a_thousand_members_are_shown_in_pages(show: Open, serve: Serve) -> None:
+    """`make bench NAME=console` measures how quickly."""
     cluster = MadeUpCluster(1000, partitions=65536, zones=10)
     for name in ("n214", "n619", "n641"):
         cluster.kill(name)
     page = show(cluster)
     page.wait("document.querySelector('.nodes td') && document.querySelector('.place')")
-    assert page.busy_s() < FIRST_PICTURE_S
     assert page.text("h1") == "3 of 1,000 nodes are away. All files can be read and written."
     names = page.js("[...document.querySelectorAll('.nodes tbody th')].map(h => h.innerText)")
     assert names[:4] == ["n214", "n619", "n641", "n1"]
     assert page.js("document.querySelectorAll('.ring .tick-name').length") == 3
-    before = page.busy_s()
-    assert page.js(REDRAW.replace("COUNT", str(UPDATES)))
-    assert (page.busy_s() - before) / UPDATES < UPDATE_S
     page.click(".nodes + .pager button")
     page.wait("document.querySelectorAll('.nodes tbody tr').length === 50")
     page.click(".pager button:last-child")

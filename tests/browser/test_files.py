@@ -71,7 +71,6 @@ def test_selected_files_are_saved_as_a_zip_file(page: Page, tmp_path: Path) -> N
     assert page.js("document.documentElement.scrollWidth") == 400
 
 
-@pytest.mark.long
 def test_a_download_that_is_refused_leaves_the_page_and_says_why(page: Page) -> None:
     page.go(page.js("location.href") + "up/")
     page.wait(f"{ROWS}.length === 1")
@@ -97,7 +96,6 @@ def test_sorting_covers_all_pages_and_says_where_it_ends(page: Page, count: int)
     page.wait("!document.body.innerText.includes('are sorted')")
 
 
-@pytest.mark.long
 def test_tags_are_added_and_removed(page: Page) -> None:
     use(page, "<img")
     use(page, "Add tags")
@@ -116,7 +114,6 @@ def test_tags_are_added_and_removed(page: Page) -> None:
     assert page.js("document.documentElement.scrollWidth") == 400
 
 
-@pytest.mark.long
 def test_the_preview_of_a_pdf_file_is_never_a_web_page(page: Page) -> None:
     if not page.js("navigator.pdfViewerEnabled"):
         pytest.skip("This browser has no viewer for PDF files.")

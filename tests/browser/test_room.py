@@ -86,7 +86,6 @@ def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, An
     assert "That is without n3" in page.text(".room")
 
 
-@pytest.mark.long
 def test_the_room_tells_what_codes_save(show: Open, room: dict[str, Any]) -> None:
     room["fits_coded"] = {"4+2": 4200 * GB}
     page = show(MadeUpCluster(6), width=400)

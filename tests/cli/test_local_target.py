@@ -91,11 +91,11 @@ def test_a_replaced_file_keeps_its_permissions(tmp_path: Path) -> None:
 
 
 def test_handles_are_released(tmp_path: Path) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     with TargetFolder(str(tmp_path)) as folder:
         for name in ("a/b/c", "a", "../x", "a/b/c/d", "x" * 300):
             try:
                 store(folder, name)
             except Failure:
                 continue
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert len(os.listdir("/dev/fd")) == before

@@ -12,6 +12,14 @@ import pytest
 from dynamo.cli.setup.unit import _quoted
 from tests.support.scripted_node import ScriptedNode, run_command
 
+PATIENT = """
+from dynamo.cli import main
+from dynamo.client import completion
+completion.ANSWER_S = 60
+main()
+"""
+"""The command, without the short timeout of completion, which a busy machine would exceed."""
+
 LIGHT = """
 import sys
 from dynamo.cli.root import root
@@ -64,7 +72,7 @@ def complete(store: ScriptedNode, words: str) -> list[str]:
         "COMP_WORDS": words,
         "COMP_CWORD": str(words.count(" ")),
     }
-    command = [sys.executable, "-m", "dynamo.cli"]
+    command = [sys.executable, "-c", PATIENT]
     told = subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout
     return [line.removeprefix("plain,") for line in told.splitlines() if line]
 
@@ -81,7 +89,6 @@ def test_names_from_the_cluster_complete_a_line(store: ScriptedNode) -> None:
     assert complete(store, "dynamo ring leave x") == []
 
 
-@pytest.mark.long  # Completion gives up after 0.15 s, which a busy machine may take.
 def test_files_on_this_machine_complete_a_copy(store: ScriptedNode) -> None:
     """The shell itself looks for them."""
     assert complete(store, "dynamo cp ph") == ["file,ph", "photos/"]

@@ -43,7 +43,7 @@ class RealStore(NamedTuple):
 def _running(log: Path, ready: bytes, *command: str, env: Mapping[str, str] = {}) -> Iterator[None]:
     """Run a server, and wait until a line of its output has the text `ready`."""
     if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is missing. `make test-clients` installs it with micromamba.")
+        pytest.skip(f"{command[0]} is not installed. `make test-clients` needs micromamba for it.")
     process = subprocess.Popen(
         command,
         env={**os.environ, **env},

@@ -347,8 +347,11 @@ def test_a_data_dir_that_cannot_exist_is_refused(tmp_path: Path) -> None:
         load(path, host_name="host")
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
-def test_a_data_dir_that_cannot_be_written_is_refused(tmp_path: Path) -> None:
+def test_a_data_dir_that_cannot_be_written_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if os.geteuid() == 0:  # Permissions do not apply to root.
+        monkeypatch.setattr(os, "access", lambda path, mode: path != tmp_path)
     tmp_path.chmod(0o500)
     (tmp_path.parent / "n.yaml").write_text(LISTEN + f"node: {{data_dir: {tmp_path}/data}}\n")
     with pytest.raises(ConfigError, match="cannot be written to by this user"):

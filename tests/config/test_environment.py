@@ -48,7 +48,7 @@ def test_a_variable_takes_the_place_of_the_setting_in_the_file(file: Path) -> No
     environ = {
         "DYNAMO_NAME": "007",
         "DYNAMO_JOIN": "n1:7001, [::1]:7001",
-        "DYNAMO_NODE_DATA_DIR": "/data",
+        "DYNAMO_NODE_DATA_DIR": str(file.parent / "elsewhere"),
         "DYNAMO_LISTEN_API": "127.0.0.1:8009",
         "DYNAMO_ADVERTISE_NAMES": "store.example.com",
         "DYNAMO_CLUSTER_SECRET": "12,34",
@@ -61,7 +61,7 @@ def test_a_variable_takes_the_place_of_the_setting_in_the_file(file: Path) -> No
     }
     config = load(file, host_name="host", environ=environ)
     assert (config.node.name, config.node.zone) == ("007", "z1")
-    assert config.node.data_dir == Path("/data")
+    assert config.node.data_dir == file.parent / "elsewhere"
     assert config.cluster.seeds == (Address("n1", 7001), Address("::1", 7001))
     assert config.cluster.secrets == ("12,34",)
     assert config.listen.api == config.advertise.api == Address("127.0.0.1", 8009)

@@ -15,7 +15,11 @@ from tests.support.machines import Machine
 from tests.support.processes import ROOT
 from tests.support.transcripts import find_differences, make_script, read_sections
 
-pytestmark = pytest.mark.live
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.long,
+    pytest.mark.needs("linux", "unshare", "nsenter", "ip", "curl"),
+]
 
 EXAMPLES = ROOT / "examples"
 CURL = 'curl -fsS --cacert "$DYNAMO_CA" -H "Authorization: Bearer $DYNAMO_KEY"'
@@ -91,7 +95,6 @@ def test_an_example_without_a_key_says_how_to_give_one(machine: Machine, example
     assert "Set DYNAMO_KEY" in machine.run(f"! env -u DYNAMO_KEY python {EXAMPLES}/{example} 2>&1")
 
 
-@pytest.mark.long
 def test_a_node_is_embedded_beside_the_cluster_and_in_its_place(tmp_path: Path) -> None:
     stored = "stored by a program that is its own server\n"
     with initialized(tmp_path) as machine:

@@ -16,7 +16,7 @@ from twisted.internet.threads import deferToThread
 from tests.support.processes import ROOT, Cluster
 from tests.support.transcripts import Step, find_differences, make_script, read_sections
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("curl")]
 
 ELSEWHERE = ("Keys", "Generating a client")
 

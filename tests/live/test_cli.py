@@ -19,7 +19,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.support.processes import Cluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest_twisted.async_yield_fixture  # type: ignore[untyped-decorator]
@@ -45,7 +45,6 @@ async def dynamo(
     return done
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred  # type: ignore[untyped-decorator]
 async def test_files_survive_a_killed_node(cluster: Cluster, tmp_path: Path) -> None:
     source = tmp_path / "source"
@@ -68,7 +67,6 @@ async def test_files_survive_a_killed_node(cluster: Cluster, tmp_path: Path) -> 
     await dynamo(cluster, "ls", "photos/new", status=3)
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred  # type: ignore[untyped-decorator]
 async def test_wait_ends_when_a_restarted_node_has_everything(cluster: Cluster) -> None:
     await dynamo(cluster, "wait")

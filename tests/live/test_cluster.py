@@ -230,7 +230,7 @@ async def test_a_background_task_can_be_paused_on_one_node(cluster: Cluster) -> 
 
     async def reaper(name: str) -> dict[str, Any]:
         told = (await cluster.ask(name, "GET", "/v1/background")).json()
-        assert told["admission"]["target"] == 0.05
+        assert 0 < told["admission"]["target"] <= 0.05  # It adapts to the measured latency.
         (found,) = [task for task in told["tasks"] if task["name"] == "reaper"]
         return found
 

@@ -14,7 +14,8 @@ import pytest
 import pytest_twisted
 
 from dynamo.kernel.storage.disk.disk import HELD_BYTES
-from tests.support.processes import Cluster, gather, until
+from tests.support.prerequisites import require
+from tests.support.processes import START_S, Cluster, gather, until
 
 pytestmark = pytest.mark.live
 
@@ -38,6 +39,7 @@ async def running(cluster: Cluster) -> AsyncIterator[Cluster]:
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     """A folder on a small file system of its own."""
+    require("linux", "mount")
     folder = tmp_path / "disk"
     folder.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(folder)]
@@ -113,7 +115,7 @@ async def test_after_sigterm_a_node_finishes_running_uploads_and_downloads(tmp_p
         assert got.partition(b"\r\n\r\n")[2] == body
         upload.close()
         download.close()
-        assert await node.ended(12) in (0, -signal.SIGTERM)
+        assert await node.ended() in (0, -signal.SIGTERM)
 
         node.start()
         await cluster.together()
@@ -123,13 +125,13 @@ async def test_after_sigterm_a_node_finishes_running_uploads_and_downloads(tmp_p
 @pytest_twisted.ensureDeferred
 async def test_after_sigterm_a_node_gives_up_a_stalled_upload(tmp_path: Path) -> None:
     """It waits for `limits.shutdown_grace`. Nothing of the upload is stored."""
-    settings = {"limits": {"shutdown_grace": 1.0}}
+    settings = {"limits": {"shutdown_grace": 1.0, "silence_timeout": 2 * START_S}}
     async with running(Cluster(tmp_path, ["n1"], settings, seeds=[])) as cluster:
         node = cluster["n1"]
         await cluster.ask("n1", "PUT", "/v1/buckets/b")
         upload = send_half(node.api, "/v1/buckets/b/objects/up", bytes(4 * MIB))
         node.send(signal.SIGTERM)
-        assert await node.ended(10) in (0, -signal.SIGTERM)
+        assert await node.ended() in (0, -signal.SIGTERM)
         upload.close()
         node.start()
         await cluster.together()

@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 import pytest_twisted
 
-from tests.support.browser import Browser, Page, find_chromium
+from tests.support.browser import Browser, Page
 from tests.support.processes import Cluster
 
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.skipif(find_chromium() is None, reason="There is no Chromium on this machine."),
+    pytest.mark.long,
+    pytest.mark.needs("chromium"),
 ]
 
 TOKEN = "the admin's token, which is long enough"
@@ -124,7 +125,6 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     page.close()
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_key_opens_its_files_and_nothing_else(node: Cluster, browser: Browser) -> None:
     key_id, secret = await make_key(node, "album", "read")

@@ -10,14 +10,14 @@ import pytest_twisted
 
 from tests.browser.test_pages import CONTRAST, nameless, no_markup
 from tests.live.test_console_keys import SOON_S, TOKEN, ask, log_in, make_key, node
-from tests.support.browser import find_chromium
 from tests.support.scripted_node import run_command
 
 __all__ = ["node"]
 
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.skipif(find_chromium() is None, reason="There is no Chromium on this machine."),
+    pytest.mark.long,
+    pytest.mark.needs("chromium"),
 ]
 
 BUCKET = "<img src=x> 100% #ä?"
@@ -93,7 +93,6 @@ def look_at(page):
     assert [error for error in page.errors if "Failed to load resource" not in error] == []
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_deleted_folder_comes_back(node, browser):
     owner = await Owner(node, BUCKET).begin()
@@ -135,7 +134,6 @@ async def test_a_deleted_folder_comes_back(node, browser):
     page.close()
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, browser):
     owner, name = await Owner(node, "texts").begin(), FOLDER[:-1]
@@ -158,7 +156,6 @@ async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, bro
     page.close()
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_each_setting_says_what_it_does_and_does_it(node, browser):
     owner = await Owner(node, f"{BUCKET}2").begin()
@@ -239,7 +236,6 @@ async def test_one_login_shows_the_cluster_and_the_files(node, browser):
     page.close()
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_the_admin_adds_a_key_and_stays_logged_in_if_it_is_wrong(node, browser):
     key_id, secret = await make_key(node, "later", "read")

@@ -23,7 +23,7 @@ from tests.support.fork_server import heed_signals
 from tests.support.interrupts import interrupted_at
 from tests.support.processes import ROOT, free_ports
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 Start = Callable[..., "subprocess.Popen[str]"]
 
@@ -245,7 +245,6 @@ class Terminal:
         return found[0]
 
 
-@pytest.mark.long
 def test_a_newcomer_sees_a_node_die_and_nothing_fail(tmp_path: Path, start: Start) -> None:
     """The demo has real nodes here. At its end the terminal is as it was before."""
     terminal = Terminal()

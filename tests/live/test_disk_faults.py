@@ -19,9 +19,10 @@ import pytest_twisted
 
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
 from tests.support.damage import overwrite, page_with
+from tests.support.prerequisites import require
 from tests.support.processes import TWISTD, Cluster, NoAnswer, gather, until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
 OBJECT = "/v1/buckets/b/objects/"
 FILES = {f"{n}": Random(n).randbytes([100, 20_000, 200_000][n % 3]) for n in range(24)}
@@ -38,6 +39,7 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
         image = tmp_path / "image"
         commands: list[list[str | Path]] = [["mount", "-t", kind, "-o", "size=120M", kind, folder]]
         if kind != "tmpfs":
+            require(f"mkfs.{kind}")
             commands = [
                 ["truncate", "-s", "300M", image],
                 [f"mkfs.{kind}", "-q", image],
@@ -129,6 +131,7 @@ async def test_a_founder_without_seeds_finds_its_cluster_after_its_store_was_emp
         await has_all_alone(cluster, "n1")
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_single_node_names_the_file_on_a_bad_sector_and_serves_the_rest(
     tmp_path: Path, mount: Mount

@@ -14,7 +14,7 @@ from twisted.internet.utils import getProcessOutputAndValue
 from tests.live.test_hosts import Writers, running
 from tests.support.processes import TWISTD, Cluster, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
 
 async def disk(cluster: Cluster, *words: str | Path) -> tuple[int, str]:

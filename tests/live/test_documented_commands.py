@@ -18,7 +18,7 @@ from twisted.internet.threads import deferToThread
 from tests.support.command_table import parts, table
 from tests.support.processes import ROOT, Cluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("curl")]
 
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PAGES = ("docs/COMMANDS.md",)

@@ -20,7 +20,7 @@ from dynamo.node import makeNode
 from tests.support.processes import ROOT, Cluster, free_ports
 from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LIST_COMMANDS = """
 import click

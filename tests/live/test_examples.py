@@ -15,7 +15,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.support.processes import ROOT, Cluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 CART = "/v1/buckets/carts/objects/alice"
 

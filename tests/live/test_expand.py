@@ -8,7 +8,11 @@ import pytest
 
 from tests.live.test_first_start import Machine, machines  # noqa: F401
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.long,
+    pytest.mark.needs("linux", "unshare", "nsenter", "ip", "curl"),
+]
 
 Machines = tuple[Machine, Machine]
 JOINED = "n2 has joined the cluster"

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.machines import Machine
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.needs("linux", "unshare", "nsenter", "ip", "curl")]
 
 
 WIRETAP = """

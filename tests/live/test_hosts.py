@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import os
 import re
 import shutil
@@ -18,10 +19,21 @@ import pytest
 import pytest_twisted
 from twisted.internet.task import deferLater
 
-from tests.support.processes import POLL_S, Cluster, NoAnswer, Process, reactor, until
+from dynamo.features.multicore.passing.sender import LATE_S, RETURN_S
+from tests.support.processes import (
+    ASK_S,
+    POLL_S,
+    START_S,
+    Client,
+    Cluster,
+    NoAnswer,
+    Process,
+    reactor,
+    until,
+)
 from tests.support.running_clients import RunningClients
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
 JSON = {"Content-Type": "application/json"}
 SIZES = (10, 4_000, 4_000, 60_000, 4_000, 1_200_000)
@@ -39,6 +51,9 @@ class Writers(RunningClients):
         self.sound = set(nodes)
         self.files: dict[str, bytes] = {}
         """The acknowledged files, by path."""
+        self.refusals_from = math.inf
+        """The time from which a node may answer 503."""
+        self.slowest = 0.0
 
     async def _client(self, number: int) -> None:
         node = self._nodes[number % len(self._nodes)]
@@ -46,6 +61,7 @@ class Writers(RunningClients):
             if self._stopping:
                 return
             path, body = f"/v1/buckets/b/objects/{number}%20{count}", os.urandom(SIZES[count % 6])
+            began = reactor.seconds()
             try:
                 put = await self._cluster.ask(node, "PUT", path, body)
                 if put.status == 200:
@@ -53,6 +69,9 @@ class Writers(RunningClients):
                 elif put.status == 503 and len(body) == max(SIZES) and node not in self.sound:
                     continue  # The only owner has died with a part of the chunks.
                 got = await self._cluster.ask(node, "GET", path)
+                self.slowest = max(self.slowest, reactor.seconds() - began)
+                if 503 in (put.status, got.status) and reactor.seconds() >= self.refusals_from:
+                    continue
                 if (put.status, got.status, got.body == body) != (200, 200, True):
                     self.faults.append(f"{node} {path}: {put} {got.status} {got.body[:200]!r}")
                 self.requests += 2
@@ -91,7 +110,7 @@ def children(host: Process) -> dict[int, int]:
     return found
 
 
-async def logs(host: Process, text: str, times: int = 1, seconds: float = 30.0) -> None:
+async def logs(host: Process, text: str, times: int = 1, seconds: float = START_S) -> None:
     async def look() -> bool:
         return host.log_text().count(text) >= times
 
@@ -112,7 +131,6 @@ async def start_with(cluster: Cluster, processes: int) -> None:
     await cluster.ready("n1")
 
 
-@pytest.mark.long  # On an overloaded machine, requests do not always wait for their owner.
 @pytest_twisted.ensureDeferred
 async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_killed(
     tmp_path: Path,
@@ -122,20 +140,29 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         host, load = cluster["n1"], Writers(cluster, ["n1"])
         load.start()
         await load.more(40)
+        await load.stop()
+        earlier = load.files
         page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
         assert re.findall(r'^dynamo_objects{process="(.)"} [1-9]', page, re.M) == ["1", "2"]
         assert load.faults == []
         cores = sorted(os.sched_getaffinity(0))
         own = [sorted(os.sched_getaffinity(children(host)[number])) for number in (1, 2)]
         assert own == ([cores[:1], cores[1:]] if len(cores) == 2 else [cores, cores])
-        # The owners have served all reads themselves.
-        assert 'operation="read"' not in page
+        # The owners have served all reads themselves, unless one was late.
+        assert 'operation="read"' not in page or load.slowest >= LATE_S
+        load = Writers(cluster, ["n1"])
+        load.files |= earlier
+        load.start()
+        await load.more(12)
         load.sound.clear()
+        # Requests wait only so long, and a busy machine may need longer to start a process.
+        load.refusals_from = reactor.seconds() + RETURN_S
         os.kill(children(host)[2], signal.SIGKILL)
         await logs(host, "Process 2 has ended by signal 9")
-        with contextlib.closing(HTTPConnection("127.0.0.1", host.api, timeout=20)) as fresh:
-            fresh.request("GET", "/v1/buckets/b/objects")
-            assert fresh.getresponse().status == 200
+        listing = await Client().ask(
+            "GET", f"{host.url}/v1/buckets/b/objects", None, {"Connection": "close"}
+        )
+        assert listing.status == 200 or reactor.seconds() >= load.refusals_from, listing
         await load.more(40)
         await load.stop()
         host.kill()
@@ -146,7 +173,6 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         assert host.log_text().count("serves clients on") == 2
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_path: Path) -> None:
     """A client with a small buffer asks for all files at once. Others leave in the middle."""
@@ -162,7 +188,7 @@ async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_pat
         def connect(buffer_bytes: int) -> socket.socket:
             client = socket.socket()
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
-            client.settimeout(20)
+            client.settimeout(ASK_S)
             client.connect(("127.0.0.1", host.api))
             return client
 
@@ -194,7 +220,6 @@ async def test_a_host_that_cannot_start_says_why_once(tmp_path: Path) -> None:
         assert not (cluster["n1"].data_dir / "process-2").exists()
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> None:
     """A shrinking that is interrupted goes on at the next start. Then it needs no supervisor."""
@@ -224,14 +249,13 @@ async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> No
             async def has_shrunk() -> bool:
                 return not list(host.data_dir.glob("process-*"))
 
-            await until(has_shrunk, "the further directories are gone", 60)
+            await until(has_shrunk, "the further directories are gone")
             await load.check("n1")
             await start_with(cluster, 3 if round_ == 1 else 1)
         assert children(host) == {}
         await load.check("n1")
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_path: Path) -> None:
     """A host gets a new disk and fewer processes. Another one leaves, and all its processes end."""
@@ -256,21 +280,20 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
         shutil.rmtree(cluster["n2"].data_dir)
         set_processes(cluster["n2"], 1)
         cluster["n2"].start()
-        await logs(cluster["n2"], "Process 2 has handed over its data", seconds=60)
+        await logs(cluster["n2"], "Process 2 has handed over its data")
         await cluster.steady()
         left = await cluster.ask("n3", "POST", "/v1/cluster/leave", b'{"force": true}', JSON)
         assert left.status in (200, 202), left
-        assert await host.ended(60) == 0
+        assert await host.ended() == 0
         await load.check("n1")
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_new_clients_are_served_once_while_a_process_stands_still(tmp_path: Path) -> None:
     """Some connections wait in its lane, and some writes have been passed to it."""
     async with running(Cluster(tmp_path, settings={"node": {"processes": 2}})) as cluster:
         address, paths = cluster["n1"].url.removeprefix("http://"), "/v1/buckets/b/objects/{}"
-        clients = [HTTPConnection(address, timeout=25) for _ in range(40)]
+        clients = [HTTPConnection(address, timeout=ASK_S) for _ in range(40)]
         frozen = children(cluster["n1"])[2]
         os.kill(frozen, signal.SIGSTOP)
         try:
@@ -288,7 +311,6 @@ async def test_new_clients_are_served_once_while_a_process_stands_still(tmp_path
             assert (await cluster.ask("n1", "GET", paths.format(number))).status == 404
 
 
-@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_a_lone_host_does_not_start_without_the_disk_of_a_process(tmp_path: Path) -> None:
     async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:

@@ -15,7 +15,7 @@ from tests.support.processes import Cluster, free_ports, reactor, until
 from tests.support.proxy import ProxyServer, with_tls
 from tests.support.receiver import notification, rule
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 def listen(factory, ports: list) -> int:

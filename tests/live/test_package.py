@@ -18,7 +18,7 @@ from dynamo import __version__
 from tests.support.processes import ROOT, Cluster
 from tests.support.releases import FIRST, Release, each_release
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 SOURCES = ("setup.py", "pyproject.toml", "README.md", "LICENSE", "dynamo", "twisted")
 INSTALL = ("install", "--no-deps", "--no-index", "--no-compile")
@@ -111,7 +111,6 @@ async def test_a_node_of_the_installed_package_serves_the_console(
         await cluster.close()
 
 
-@pytest.mark.long
 @each_release()
 def test_the_package_replaces_that_of_an_earlier_release(
     tmp_path: Path, wheel: Path, release: Release

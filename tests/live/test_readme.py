@@ -13,7 +13,11 @@ from tests.support.machines import Machine
 from tests.support.processes import ROOT
 from tests.support.transcripts import Step, find_differences, make_script, read_steps
 
-pytestmark = pytest.mark.live
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.long,
+    pytest.mark.needs("linux", "unshare", "nsenter", "ip", "curl"),
+]
 
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 

@@ -44,6 +44,7 @@ from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.worker_threads import run_here
 from tests.support.disk import BUCKET_ID, Disk, draft, record
 from tests.support.messages import Loner, dial, peer_api
+from tests.support.processes import ASK_S
 
 pytestmark = pytest.mark.live
 reactor: Any = _reactor
@@ -127,7 +128,7 @@ class Pair:
         return self.listen(Factory.forProtocol(made))
 
     def far(
-        self, address: str, signer: Signer | None = None, timeout: float = 5.0
+        self, address: str, signer: Signer | None = None, timeout: float = ASK_S
     ) -> RemoteReplica:
         me, signer = Loner(outcomes=self.heard), signer or Signer([])
         return dial(
@@ -226,7 +227,7 @@ async def test_a_read_does_not_wait_for_a_question_about_chunks(pair: Pair) -> N
     pair.disk.records.committer.between_commits = lambda call: waiting
     asked = far.call(peer_messages.ChunksMissing((b"d" * 32,), b"upload"))
     read = far.call(peer_messages.Read(BUCKET_ID, b"k", True))
-    reply = await read.addTimeout(2, reactor)
+    reply = await read.addTimeout(ASK_S, reactor)
     assert isinstance(reply, peer_messages.ReadReply)
     assert not asked.called
     waiting.callback(peer_messages.ChunksReply(()))

@@ -66,10 +66,13 @@ async def test_a_node_with_other_cluster_settings_names_the_setting_in_its_log(
 
 @pytest_twisted.ensureDeferred
 async def test_a_node_that_cannot_make_its_data_directory_names_it(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, ["n1"], {"node": {"data_dir": "/proc/dynamo"}})
+    """A dangling link passes the check of the settings, and stops root like any other user."""
+    link = tmp_path / "link"
+    link.symlink_to(tmp_path / "unmounted" / "data")
+    cluster = Cluster(tmp_path, ["n1"], {"node": {"data_dir": str(link)}})
     try:
         cluster["n1"].start()
         assert await cluster["n1"].ended() == 1
-        assert "n1 cannot start: /proc/dynamo cannot be used" in cluster["n1"].log_text()
+        assert f"n1 cannot start: {link} cannot be used" in cluster["n1"].log_text()
     finally:
         await cluster.close()

@@ -15,7 +15,7 @@ import pytest_twisted
 
 from tests.support.processes import ROOT, TWISTD, Cluster, Process, until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 BODY = os.urandom(300_000)
 
@@ -106,7 +106,6 @@ async def test_a_node_that_cannot_write_its_log_keeps_serving_and_reports_it(
     assert await cluster["n1"].ended() in (0, -signal.SIGTERM)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("closed", ["at the start", "later"])
 @pytest_twisted.ensureDeferred
 async def test_a_node_keeps_running_when_its_standard_output_is_closed(

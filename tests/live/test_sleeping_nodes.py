@@ -21,7 +21,7 @@ import pytest_twisted
 
 from tests.support.processes import Answer, Cluster, NoAnswer, gather, reactor
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 REPEAT = int(os.environ.get("REPEAT", "1"))
 """Number of times that each test runs."""

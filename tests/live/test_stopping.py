@@ -14,7 +14,7 @@ import pytest_twisted
 
 from tests.support.processes import ROOT, Answer, Cluster, until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 AS_INIT = ("unshare", "--map-root-user", "--pid", "--kill-child")
 HANG = """
@@ -29,7 +29,6 @@ os.kill(1, signal.{name})
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest_twisted.ensureDeferred
 async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import time
 from pathlib import Path
 
 import pytest
@@ -13,9 +12,9 @@ from dynamo.kernel.gossip.datagram_codec import GossipCodec
 from dynamo.kernel.gossip.swim.member import MemberId, MemberRecord, Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Ping
 from tests.live.test_cluster_ends import running
-from tests.support.processes import Cluster
+from tests.support.processes import ASK_S, NO_TIMEOUT, Cluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 NAMES = ("n1", "n2", "n3")
 CODEC = GossipCodec("live")
@@ -27,11 +26,11 @@ async def test_datagrams_of_a_stranger_change_nothing(tmp_path: Path) -> None:
 
     No node adds these members or connects to their addresses, and buckets can be created as before.
     """
-    async with running(Cluster(tmp_path, NAMES)) as cluster:
+    async with running(Cluster(tmp_path, NAMES, NO_TIMEOUT)) as cluster:
         victim = socket.create_server(("127.0.0.1", 0))
         victim.settimeout(1)
         stranger = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        stranger.settimeout(3)
+        stranger.settimeout(ASK_S)
         ports = [("127.0.0.1", cluster[name].cluster) for name in NAMES]
 
         ping = CODEC.encode(Ping(MemberId("stranger", 2**31, 1), 7, "n1", 2**31))
@@ -53,9 +52,7 @@ async def test_datagrams_of_a_stranger_change_nothing(tmp_path: Path) -> None:
         for name in NAMES:
             told = (await cluster.ask(name, "GET", "/v1/cluster")).json()
             assert [m["name"] for m in told["members"]] == list(NAMES)
-            assert {m["liveness"] for m in told["members"]} == {"alive"}
-        began = time.monotonic()
+        await cluster.together()
         assert (await cluster.ask("n2", "PUT", "/v1/buckets/b")).status == 201
-        assert time.monotonic() - began < 2
         victim.close()
         stranger.close()

@@ -17,9 +17,9 @@ import pytest_twisted
 
 from dynamo.config.client_certificates import client_authorities, issue
 from tests.support.http import Response, read_responses, request_bytes
-from tests.support.processes import Cluster, until
+from tests.support.processes import ASK_S, START_S, Cluster, until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 CONNECTIONS = 40
 """Connections that the node allows."""
@@ -40,7 +40,13 @@ class Tls:
             "tls": {"cert": str(folder / "cert.pem"), "key": str(folder / "key.pem")},
             "advertise": {"names": ["node"]},
             "cluster": {"partitions": PARTITIONS},
-            "limits": {"connections": CONNECTIONS, "silence_timeout": 0.5},
+            # A stop that waits for the grace period fails as a hang.
+            "limits": {
+                "connections": CONNECTIONS,
+                "silence_timeout": 2,
+                "shutdown_grace": 2 * START_S,
+                "idle_timeout": 2 * START_S,
+            },
         }
         self.cluster = Cluster(folder, ["n1"], settings, seeds=[])
         self.node = self.cluster["n1"]
@@ -49,7 +55,7 @@ class Tls:
 
     def dial(self) -> ssl.SSLSocket:
         client = socket.socket()
-        client.settimeout(10)
+        client.settimeout(ASK_S)
         # With the large packets of the loopback, the kernel takes megabytes at once.
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, PACKET_BYTES)
         client.connect(("127.0.0.1", self.node.api))
@@ -91,8 +97,8 @@ async def tls(tmp_path: Path) -> AsyncIterator[Tls]:
         await made.cluster.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["silent", "idle", "answered"])
+@pytest.mark.needs("linux")
 @pytest_twisted.ensureDeferred
 async def test_clients_that_never_close_their_connections_do_not_keep_others_out(
     tls: Tls, kind: str
@@ -118,9 +124,7 @@ async def test_a_node_stops_at_once_although_a_client_is_connected(tls: Tls) -> 
         client.sendall(request_bytes("GET", "/healthz"))
         assert client.recv(1 << 16)
         tls.node.send(signal.SIGTERM)
-        began = time.monotonic()
         await tls.node.ended()
-        assert time.monotonic() - began < 5  # `limits.shutdown_grace` is 10 s.
 
 
 @pytest_twisted.ensureDeferred

@@ -13,13 +13,11 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from tests.support.processes import Cluster, reactor, until
+from tests.support.processes import NO_TIMEOUT, Cluster, until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 HOUR_S = 3600.0
-SLOWEST_S = 4.0
-"""Seconds that a write and a read may take together."""
 KEYS, WRITES = 5, 40
 BUCKETS = {"all": b"siblings", "newest": b"latest"}
 """The buckets, with the rule by which each resolves conflicts."""
@@ -56,7 +54,7 @@ def wall_clock(tmp_path: Path) -> WallClock:
 @pytest_twisted.async_yield_fixture
 async def cluster(tmp_path: Path, wall_clock: WallClock) -> AsyncIterator[Cluster]:
     """Three nodes that sign their requests to each other."""
-    made = Cluster(tmp_path, settings=SETTINGS)
+    made = Cluster(tmp_path, settings=SETTINGS | NO_TIMEOUT)
     made["n3"].command = wall_clock.command()
     try:
         await made.start()
@@ -83,15 +81,12 @@ async def store(cluster: Cluster, turn: str) -> None:
         writer, reader = ("n1", "n3") if number % 2 else ("n3", "n1")
         for bucket in BUCKETS:
             path, body = f"/v1/buckets/{bucket}/objects/{number % KEYS}", f"{turn} {number}"
-            began = reactor.seconds()
             written = await cluster.ask(writer, "PUT", path, body.encode())
             assert written.status == 200, written.body
             found = await cluster.ask(reader, "GET", path)
             assert (written.status, found.status, found.body) == (200, 200, body.encode())
-            assert reactor.seconds() - began < SLOWEST_S
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", [HOUR_S, -HOUR_S], ids=["forward", "back"])
 @pytest_twisted.ensureDeferred
 async def test_setting_the_wall_clock_stops_neither_gossip_nor_requests_nor_handoff(

@@ -24,7 +24,7 @@ from tests.support.fork_server import die_with_parent
 from tests.support.processes import ROOT, Cluster, free_ports, until
 from tests.support.receiver import notification, rule
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest_twisted.ensureDeferred

@@ -218,6 +218,7 @@ def test_a_failed_seed_is_printed_at_once(monkeypatch: Any, capsys: Any) -> None
 
 
 @pytest.mark.long
+@pytest.mark.needs("linux")
 def test_ctrl_c_prints_the_results_so_far() -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "dynamo.sim", "--seeds", "5000", "--jobs", "2"],
@@ -239,6 +240,7 @@ def test_ctrl_c_prints_the_results_so_far() -> None:
     assert err == ""
 
 
+@pytest.mark.needs("linux")
 def test_ctrl_c_does_not_disturb_a_worker_that_still_starts() -> None:
     """The worker would print a traceback. It holds the signal back until it can ignore it."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # It may be ignored.

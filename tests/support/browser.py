@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-ANSWER_S = 30.0
+ANSWER_S = 120.0
 """Longest wait for an answer of the browser. A busy machine needs seconds to open a page."""
 
 FLAGS = (
@@ -113,10 +113,10 @@ class Browser:
     def __exit__(self, *_: object) -> None:
         self._process.terminate()
         try:
-            self._process.wait(timeout=10)
+            self._process.wait(timeout=ANSWER_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
-            self._process.wait(timeout=10)
+            self._process.wait(timeout=ANSWER_S)
         os.close(self._in)
         os.close(self._out)
         self._folder.cleanup()
@@ -250,7 +250,7 @@ class Page:
         value = told["result"].get("value")
         return True if value == {} else value  # This is all that the browser tells of an element.
 
-    def wait(self, condition: str, seconds: float = 10.0) -> Any:
+    def wait(self, condition: str, seconds: float = ANSWER_S / 2) -> Any:
         """Wait until a JavaScript expression is true, and return its value."""
         deadline = time.monotonic() + seconds
         while True:
@@ -305,7 +305,7 @@ class Page:
         for kind in ("mousePressed", "mouseReleased"):
             self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
 
-    def click_button(self, text: str, within: str = "body", seconds: float = 10.0) -> None:
+    def click_button(self, text: str, within: str = "body", seconds: float = ANSWER_S / 2) -> None:
         """Click the button whose text begins like this, as soon as it is there."""
         buttons = f"[...document.querySelectorAll({json.dumps(within + ' button')})]"
         found = f"{buttons}.find(button => button.innerText.startsWith({json.dumps(text)}))"
@@ -321,7 +321,7 @@ class Page:
         files = [str(path) for path in paths]
         self.call("DOM.setFileInputFiles", files=files, objectId=found["result"]["objectId"])
 
-    def wait_for_text(self, text: str, seconds: float = 10.0) -> None:
+    def wait_for_text(self, text: str, seconds: float = ANSWER_S / 2) -> None:
         """Wait until the page shows a text."""
         self.wait(f"document.body.innerText.includes({json.dumps(text)})", seconds)
 

@@ -13,6 +13,8 @@ import os
 import signal
 import sys
 from collections.abc import Mapping, Sequence
+from functools import cache
+from multiprocessing.context import ForkServerContext
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
@@ -54,13 +56,22 @@ class ForkedNode:
         self.send_signal(signal.SIGKILL)
 
 
+@cache
+def prepare() -> ForkServerContext:
+    """Start the fork server, and block until it has imported everything. This takes seconds."""
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(PRELOADED)
+    first = context.Process()
+    first.start()
+    first.join()
+    return context
+
+
 def start(
     arguments: Sequence[str], folder: Path, log: Path, environment: Mapping[str, str]
 ) -> ForkedNode:
     """Run `twistd` with these arguments in a new process, which appends its output to `log`."""
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(PRELOADED)
-    process = context.Process(
+    process = prepare().Process(
         target=_run, args=(list(arguments), str(folder), str(log), dict(environment)), daemon=True
     )
     process.start()
@@ -68,9 +79,10 @@ def start(
 
 
 def die_with_parent() -> None:
-    """Let this process react to SIGINT and SIGHUP again, and end it when its parent ends."""
+    """Let this process react to SIGINT and SIGHUP again, and on Linux end with its parent."""
     heed_signals()
-    _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if sys.platform == "linux":
+        _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def heed_signals() -> None:

@@ -19,6 +19,7 @@ import tempfile
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 from urllib.parse import quote
@@ -33,6 +34,7 @@ from twisted.internet.error import ConnectError, ConnectionClosed
 from twisted.internet.task import deferLater
 from twisted.web.client import Agent, HTTPConnectionPool, RequestTransmissionFailed, ResponseFailed
 
+from dynamo.config.member_settings import PORT_STEP
 from tests.support import fork_server
 from tests.support.fork_server import ForkedNode, die_with_parent
 
@@ -43,8 +45,13 @@ ROOT = Path(__file__).parents[2]
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
 PORTS = range(20000, 32000)
 """These are below the kernel's ephemeral ports, so a node finds its port free after a restart."""
-START_S = 30.0
-ASK_S = 15.0
+START_S = 120.0
+ASK_S = 60.0
+"""Both deadlines only detect a hang. They are far above what a busy machine needs."""
+NO_TIMEOUT = {"limits": {"request_timeout": 2 * ASK_S}}
+"""Settings with which a request that waits for its timeout fails the test as a hang."""
+PROCESSES_MAX = 4
+"""Cluster ports that are reserved for a node with several processes or disks."""
 POLL_S = 0.05
 TAIL_CHARS = 2500
 
@@ -87,27 +94,29 @@ def _claims() -> BinaryIO:
     return open(Path(tempfile.gettempdir()) / f"dynamo-test-ports-{os.getuid()}", "wb")
 
 
-def free_ports(count: int) -> list[int]:
+def free_ports(count: int, processes: int = 1) -> list[int]:
     """Return ports that are free for TCP and UDP.
 
-    No port is returned twice, not even by two test processes that run at the same time.
+    No port is returned twice, not even by two test processes that run at the same time. The
+    ports that further `processes` of a node derive from each one are reserved too.
     """
     found: list[int] = []
     claims, candidates = _claims(), random.sample(PORTS, len(PORTS))
     while len(found) < count:
         port = candidates.pop()
-        if port in _given:
+        group = [port + index * PORT_STEP for index in range(processes)]
+        if _given.intersection(group):
             continue
         with ExitStack() as stack:
             try:
-                fcntl.lockf(claims, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+                for each, kind in product(group, (socket.SOCK_STREAM, socket.SOCK_DGRAM)):
+                    fcntl.lockf(claims, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, each)
                     probe = stack.enter_context(socket.socket(socket.AF_INET, kind))
-                    probe.bind(("127.0.0.1", port))
+                    probe.bind(("127.0.0.1", each))
             except OSError:
                 continue
         found.append(port)
-        _given.add(port)
+        _given.update(group)
     return found
 
 
@@ -142,7 +151,7 @@ class Client:
         self._pool = HTTPConnectionPool(reactor, persistent=True)
         self._pool.maxPersistentPerHost = 32
         self._pool.retryAutomatically = False
-        self._http = HTTPClient(Agent(reactor, connectTimeout=5.0, pool=self._pool))
+        self._http = HTTPClient(Agent(reactor, connectTimeout=ASK_S, pool=self._pool))
 
     async def ask(
         self,
@@ -186,7 +195,9 @@ class Process:
         self.name = name
         self.data_dir = Path(settings.get("node", {}).get("data_dir", folder / name))
         self.log = folder / f"{name}.log"
-        self.api, self.cluster = free_ports(2)
+        has_processes = {"processes", "disks"} & set(settings.get("node", {}))
+        (self.api,) = free_ports(1)
+        (self.cluster,) = free_ports(1, PROCESSES_MAX if has_processes else 1)
         scheme = "https" if "tls" in settings else "http"
         self.url = f"{scheme}://127.0.0.1:{self.api}"
         self.conf = folder / f"{name}.yaml"
@@ -249,7 +260,7 @@ class Process:
         """Kill the process and wait for its end. Do nothing if it does not run."""
         if self._popen is not None:
             self._popen.kill()
-            self._popen.wait(timeout=10)
+            self._popen.wait(timeout=START_S)
 
     async def ended(self, seconds: float = START_S) -> int:
         """Wait until the process ends by itself, and return its exit status.
@@ -325,7 +336,7 @@ class Cluster:
             node = self.nodes[name]
             if not node.running:
                 raise GaveUp(f"{name} has ended")
-            return (await self.ask(name, "GET", "/readyz", seconds=2.0)).status == 200
+            return (await self.ask(name, "GET", "/readyz")).status == 200
 
         await self._until(look, f"{name} is ready", seconds)
 
@@ -339,7 +350,7 @@ class Cluster:
 
     async def members(self, name: str) -> dict[str, dict[str, Any]]:
         """Return the members from a node's /v1/cluster, by name."""
-        told = (await self.ask(name, "GET", "/v1/cluster", seconds=2.0)).json()
+        told = (await self.ask(name, "GET", "/v1/cluster")).json()
         return {member["name"]: member for member in told["members"]}
 
     async def no_hints(self, seconds: float = START_S) -> None:

@@ -21,8 +21,10 @@ def draw_new_seed() -> None:
 def make_seeds(seeds: Sequence[Any], few: int) -> list[Any]:
     """Return seeds for `pytest.mark.parametrize`.
 
-    Only the first few run in `make test`. `make test-long` runs the others, and a new one.
+    Only the first few run in `make test`. `make test-long` runs the others, and `make explore`
+    adds a new one.
     """
     new = [type(seeds[0])(os.environ[NEW_SEED])] if NEW_SEED in os.environ else []
-    late = [pytest.param(seed, marks=pytest.mark.long) for seed in (*seeds[few:], *new)]
+    late = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[few:]]
+    late += [pytest.param(seed, marks=pytest.mark.new_seed) for seed in new]
     return [*seeds[:few], *late]

@@ -13,8 +13,6 @@ from tests.features.codes.cluster import BODY, CodedCluster, content
 from tests.features.codes.test_files import STORED, problems, read_range
 from tests.kernel.repair import test_isolated_files as isolated
 
-pytestmark = pytest.mark.long
-
 
 def stored(size: int = 6) -> CodedCluster:
     cluster = CodedCluster(size)

@@ -65,7 +65,6 @@ def test_a_healthy_read_asks_one_holder_and_a_degraded_one_gives_any_range() -> 
     assert ("fragments_missing", "warn") in problems(cluster)
 
 
-@pytest.mark.long
 def test_a_holder_that_hangs_delays_a_download_once() -> None:
     cluster = CodedCluster()
     cluster.store()
@@ -101,7 +100,6 @@ def test_short_stripes_and_equal_chunks_are_computed_too(body: bytes) -> None:
     assert cluster.read_without(cluster.holders()[:2]) == [body]
 
 
-@pytest.mark.long
 def test_a_long_file_is_built_in_slices_and_counted_in_small_jobs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -117,7 +115,6 @@ def test_a_long_file_is_built_in_slices_and_counted_in_small_jobs(
     assert cluster.stored_bytes() == 0
 
 
-@pytest.mark.long
 def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agenda and the pages of a walk are too small for all of them."""
     monkeypatch.setattr(walking, "AGENDA_MAX", 2)
@@ -233,7 +230,6 @@ def test_the_scrub_has_a_damaged_chunk_computed_again(index: int) -> None:
     assert node.drive.chunks == before
 
 
-@pytest.mark.long
 def test_a_corrupt_row_is_made_again_and_a_recount_keeps_the_chunks() -> None:
     cluster = CodedCluster()
     cluster.store()
@@ -284,7 +280,6 @@ def test_nobody_makes_a_second_fragment_while_a_holder_is_down() -> None:
     assert all(len(found) == 1 for found in cluster.placed().values())
 
 
-@pytest.mark.long
 def test_a_file_without_a_spare_fragment_gets_one_although_a_holder_is_down() -> None:
     cluster = CodedCluster()
     cluster.store()
@@ -296,7 +291,6 @@ def test_a_file_without_a_spare_fragment_gets_one_although_a_holder_is_down() ->
     assert [k for name in others for k, _ in cluster.placed()[name]].count(3) == 4
 
 
-@pytest.mark.long
 def test_a_full_disk_leaves_the_copies_says_why_and_fills_no_other() -> None:
     cluster = CodedCluster()
     with cluster.filled(cluster.ranking("k")[5]):
@@ -311,7 +305,6 @@ def test_a_full_disk_leaves_the_copies_says_why_and_fills_no_other() -> None:
     assert (cluster.stored_bytes(), problems(cluster)) == (STORED, set())
 
 
-@pytest.mark.long
 def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -328,7 +321,6 @@ def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
     assert len(cluster.fragments("n2")) == 8
 
 
-@pytest.mark.long
 def test_nothing_is_freed_for_an_old_fragment_that_has_rotted() -> None:
     cluster = CodedCluster()
     cluster.store()

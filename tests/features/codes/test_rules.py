@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from typing import Any
 from unittest.mock import patch
 
-import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Overloaded
@@ -17,8 +16,6 @@ from dynamo.features.codes.messages import FragmentPurge, KeepFragments
 from dynamo.features.versioning import version_changes
 from dynamo.kernel.coordinator.requests import RequestOptions
 from tests.features.codes.cluster import BODY, CodedCluster, content
-
-pytestmark = pytest.mark.long
 
 
 def spare(cluster: CodedCluster, names: Iterable[str] = ()) -> int:

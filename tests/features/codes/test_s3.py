@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import json
 
-import pytest
-
 from tests.features.codes.cluster import content
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, MIB, S3Cluster, customer_key
 from tests.support.sites import make_sites, settle
-
-pytestmark = pytest.mark.long
 
 VERSIONED = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"

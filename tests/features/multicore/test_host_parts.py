@@ -75,6 +75,7 @@ def test_a_wrong_number_of_processes_is_refused_in_words(count: object) -> None:
         ("4:cpu:/x", {"cpu/cpu.cfs_quota_us": "280000", "cpu/cpu.cfs_period_us": "100000"}, 3),
     ],
 )
+@pytest.mark.needs("linux")
 def test_auto_counts_the_cores_within_the_quota(
     group: str, files: dict[str, str], count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,6 +21,7 @@ from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
 from tests.support.memory_chunks import MemoryChunks
+from tests.support.prerequisites import require
 from tests.support.sim_disk import WaitingChunks, step
 
 Damage = Callable[[bytes, bytes], None]
@@ -380,6 +381,7 @@ class Syscalls:
     """A record of all syncs and renames, in order."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        require("linux")
         self.calls: list[str] = []
         fsync, rename = os.fsync, os.rename
 

@@ -1,0 +1,81 @@
+"""Checks that the tiers together have run every test.
+
+As a pytest plugin, `--census=FILE` appends the outcome of each test to FILE. As a program,
+`python -m tests.support.census FILE` collects the whole suite and compares it with FILE.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+
+class Recorder:
+    """Appends a line of JSON for each result: test id, outcome, and the reason for a skip."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.when == "call" or not report.passed:
+            reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
+            with self._path.open("a") as file:
+                file.write(json.dumps([report.nodeid, report.outcome, reason]) + "\n")
+
+
+class Inventory:
+    """Keeps the ids of the collected tests."""
+
+    def __init__(self) -> None:
+        self.tests: set[str] = set()
+
+    def pytest_itemcollected(self, item: pytest.Item) -> None:
+        self.tests.add(item.nodeid)
+
+    def pytest_runtestloop(self) -> bool:
+        return True  # Run nothing.
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--census", type=Path, help="append the outcome of each test to this file")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    # Workers of xdist report to the main process.
+    if (path := config.getoption("census")) and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Recorder(path.absolute()))
+
+
+def summarize(files: set[str], tests: set[str], lines: Iterable[str]) -> int:
+    """Print the counts. Return 1 if a test failed or never ran, or if a test file has no test."""
+    results = [json.loads(line) for line in lines]
+    skipped = {test: reason for test, outcome, reason in results if outcome == "skipped"}
+    ran = {test for test, outcome, _ in results if outcome != "skipped"}
+    faults = {
+        "Failed": {test for test, outcome, _ in results if outcome == "failed"},
+        "Never ran": tests - ran - skipped.keys(),
+        "No test collected": files - {test.partition("::")[0] for test in tests},
+    }
+    for fault, names in faults.items():
+        for name in sorted(names):
+            print(f"{fault}: {name}")
+    for reason, count in Counter(skipped.values()).most_common():
+        print(f"{count} x {reason}")
+    print(f"{len(tests)} tests exist, {len(ran)} ran, {len(skipped)} were skipped.")
+    return int(any(faults.values()))
+
+
+def main(path: Path) -> int:
+    inventory = Inventory()
+    status = pytest.main(["-q", "tests"], plugins=[inventory])
+    files = {str(file) for file in Path("tests").rglob("test_*.py")}
+    return status or summarize(files, inventory.tests, path.read_text().splitlines())
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))
