@@ -5,8 +5,14 @@ VENV := .venv
 BIN := $(VENV)/bin
 LOWEST := .venv-lowest
 CLIENTS := .venv-clients
+NODE_STAMP := $(VENV)/.installed-node
 STAMP := $(VENV)/.installed
 LIVE := tests/live tests/browser
+# `make CONSTRAINTS=/dev/null` installs the newest versions that setup.py allows.
+CONSTRAINTS ?= constraints.txt
+INSTALL := -m pip install --quiet --disable-pip-version-check --config-settings editable_mode=compat
+PYTEST = -m pytest --durations=10 $(if $(CENSUS),--census=$(CENSUS))
+TIER := not long
 NAME = list
 SEEDS ?= 200
 START ?= 1
@@ -14,22 +20,22 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench soak clean constraints fuzz package
+.PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants bench soak clean constraints fuzz package
 .DEFAULT_GOAL := help
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 # Python must keep the compiled code, or each start takes seconds longer.
-run: $(STAMP) ## start three nodes on this machine, to use and to break them
+run: $(NODE_STAMP) ## start three nodes on this machine, to use and to break them
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
 # Sets of texts have the same order in each run, so all tests try the same examples.
-offline live quick: export PYTHONHASHSEED := 0
+offline live quick test-clients: export PYTHONHASHSEED := 0
 
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
-# because some live tests measure time.
-test: $(STAMP) ## linters, types, and all tests but the longest
+# so that the nodes get the processor first.
+test: $(STAMP) ## linters, types, and the first tier of tests: for every commit
 	@$(MAKE) --no-print-directory lint
 	@$(MAKE) --no-print-directory --jobs=3 types offline live
 
@@ -47,16 +53,22 @@ types: $(STAMP)
 unit: offline live
 
 offline: $(STAMP)
-	nice $(BIN)/python -m pytest -n auto --dist worksteal -m "not long" --durations=30 \
+	nice $(BIN)/python $(PYTEST) -n auto --dist worksteal -m "$(TIER)" \
 		$(LIVE:%=--ignore=%) --ignore=tests/clients
 
-# Tests with real processes mostly wait for them, so twice as many run at once.
 live: $(STAMP)
-	$(BIN)/python -m pytest -n $$((2 * $$(getconf _NPROCESSORS_ONLN))) --dist loadfile \
-		--no-loadscope-reorder -m "not long" --durations=30 $(LIVE)
+	$(BIN)/python $(PYTEST) -n auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder \
+		-m "$(TIER)" $(LIVE)
 
-test-long: $(STAMP) ## the longest tests, and more and new examples for property tests
-	$(BIN)/python -m pytest -m "long or hypothesis" --hypothesis-profile=all $(ARGS)
+test-long: $(STAMP) ## the second tier: upgrades, browser, simulator seeds (ARGS="-k upgrade")
+ifdef ARGS
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m long $(ARGS)
+else
+	@$(MAKE) --no-print-directory --jobs=2 TIER=long offline live
+endif
+
+explore: $(STAMP) ## property tests and seeded tests, with new examples and a new seed
+	$(BIN)/python -m pytest -n auto -m "hypothesis or new_seed" --hypothesis-profile=all $(ARGS)
 
 quick: $(STAMP) ## linters, types and the quick tests of the core, in under a minute
 	$(BIN)/ruff check .
@@ -82,7 +94,7 @@ lowest: $(STAMP) ## all tests with the lowest version of every dependency that s
 	$(LOWEST)/bin/python -m pytest $(ARGS)
 
 test-clients: $(CLIENTS)/.installed ## real S3 clients against a cluster, over HTTP and TLS (ARGS="-k rclone")
-	$(CLIENTS)/bin/python -m pytest tests/clients --durations=10 $(ARGS)
+	$(CLIENTS)/bin/python $(PYTEST) tests/clients $(ARGS)
 
 bench: NAME = load
 bench: $(STAMP) ## a benchmark (NAME=load ARGS=--quick; NAME=list shows all)
@@ -117,16 +129,16 @@ package: $(STAMP) ## build the package dynamo-node, in dist/
 constraints: $(STAMP) ## write the versions of all packages here to constraints.txt
 	@{ echo "# The versions with which the tests passed. To install a node with the same ones:"; \
 		echo "#     pip install --constraint constraints.txt ."; \
-		$(BIN)/python -m pip freeze --exclude-editable; } > constraints.txt
+		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
-	rm -rf $(VENV) $(LOWEST) $(CLIENTS) build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
+	rm -rf $(VENV) $(LOWEST) $(CLIENTS) .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
 	find dynamo tests -type d -name __pycache__ -prune -exec rm -rf {} +
 
-# The environment is made anew when setup.py changed; the stamp comes last, so a broken
+# The environment is rebuilt when its requirements change. The stamp comes last, so a broken
 # installation is tried again. `editable_mode=compat` lets twistd find twisted/plugins.
-$(STAMP): setup.py
+$(NODE_STAMP): setup.py constraints.txt
 	@set -e; \
 	python=; \
 	for candidate in $(PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
@@ -141,19 +153,24 @@ $(STAMP): setup.py
 	echo "Installing into $(VENV) with $$($$python --version); this takes a minute..."; \
 	start=$$(date +%s); \
 	"$$python" -m venv --clear $(VENV); \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile \
-		--config-settings editable_mode=compat --editable '.[dev]'; \
+	$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable .; \
 	touch $@; \
 	echo "Installed in $$(( $$(date +%s) - start )) s."
 
+$(STAMP): $(NODE_STAMP)
+	@echo "Installing the development tools into $(VENV)..."
+	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[dev]'
+	@touch $@
+
+# The clients need their own versions of the AWS libraries.
 # Restic comes from the system's packages. Only its file is taken, so this needs no rights.
 # MinIO and Garage, to which mirrors are tested, come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
 	$(BIN)/python -m venv --clear $(CLIENTS); \
-	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check \
-		--config-settings editable_mode=compat --editable '.[dev]' \
+	sed -E '/^(boto3|botocore|s3transfer|python-dateutil)==/d' $(CONSTRAINTS) > $(CLIENTS)/constraints.txt; \
+	$(CLIENTS)/bin/python $(INSTALL) --no-compile --constraint $(CLIENTS)/constraints.txt --editable '.[dev]' \
 		--requirement tests/clients/requirements.txt; \
 	if command -v npm >/dev/null; then \
 		cp tests/clients/package.json $(CLIENTS); \
@@ -165,6 +182,7 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 	fi; \
 	if command -v micromamba >/dev/null; then \
 		micromamba create --quiet --yes --prefix $(abspath $(CLIENTS))/stores --channel conda-forge \
-			minio-server garage && ln -s ../stores/bin/minio ../stores/bin/garage $(CLIENTS)/bin; \
+			minio-server=2025.01.20 garage=2.2.0 \
+			&& ln -s ../stores/bin/minio ../stores/bin/garage $(CLIENTS)/bin; \
 	fi; \
 	touch $@
