@@ -21,8 +21,8 @@ from dynamo.sim import run as running
 from dynamo.sim import seed_workers
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
-from dynamo.sim.report import Report
 from dynamo.sim.outcome import Outcome
+from dynamo.sim.report import Report
 from dynamo.sim.seed_workers import Crash, over_seeds
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import Plan
