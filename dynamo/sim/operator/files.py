@@ -29,9 +29,10 @@ class File:
     """Unique among all buckets."""
 
     body: bytes
-    state: Literal["uncertain", "stored", "damaged", "deleted"] = "uncertain"
+    state: Literal["uncertain", "stored", "damaged", "deleted", "abandoned"] = "uncertain"
     """It is `uncertain` while its last request is unacknowledged, and `damaged` if injected
-    corruption has destroyed a part of it."""
+    corruption has destroyed a part of it. It is `abandoned` if only its delete was acknowledged, so
+    that its write may still take effect."""
 
     was_damaged: bool = False
     stored_at: float = 0.0
@@ -70,10 +71,10 @@ class Files:
         return file
 
     async def delete(self, file: File) -> None:
-        """Try to delete a file. It counts as deleted only if the request has certainly seen it."""
-        was_stored, file.state = file.stored_at > 0, "uncertain"
-        if (await self.request("DELETE", file)).status in (200, 204) and was_stored:
-            file.state = "deleted"
+        """Try to delete a file."""
+        file.state = "uncertain"
+        if (await self.request("DELETE", file)).status in (200, 204):
+            file.state = "deleted" if file.stored_at else "abandoned"
 
     async def act(self) -> None:
         """Store, read or delete a random file."""
@@ -101,5 +102,6 @@ class Files:
         file.context = file.context or answer.context
         outcome = answer.failed or answer.status
         self.answers[f"{method.lower()} {outcome}"] += 1
-        cluster.world.trace.add("client", f"{host} {method} {file}: {outcome}")
+        error = answer.body.decode() if answer.status >= 500 else ""
+        cluster.world.trace.add("client", f"{host} {method} {file}: {outcome} {error}".strip())
         return answer

@@ -36,6 +36,7 @@ class Obstacle(NamedTuple):
     """A regular expression for the messages that name it."""
 
     remedy: Callable[[], object]
+    """Returns False if it could not be applied."""
 
 
 @attrs.define(eq=False)
@@ -60,8 +61,8 @@ class Remedies:
             for obstacle in (*self._list_faults(), *self._list_files_in_the_way()):
                 if re.search(obstacle.pattern, advice):
                     world.trace.add("operator", f"acts on {obstacle.pattern!r} in: {advice}")
-                    obstacle.remedy()
-                    since = world.elapsed()
+                    if obstacle.remedy() is not False:
+                        since = world.elapsed()
         self.checks.require("I28", "")
         return True
 
@@ -72,9 +73,11 @@ class Remedies:
         for obstacle in list(self._list_faults()):
             obstacle.remedy()
 
-    def delete(self, files: list[File]) -> None:
+    def delete(self, files: list[File]) -> bool:
+        """Try to delete files. Return False if all requests fail."""
         for file in files:
             self.cluster.world.schedule.wait(self.files.delete(file))
+        return any(file.state != "uncertain" for file in files)
 
     def _read_advice(self, *, is_stalled: bool) -> str:
         cluster = self.cluster
@@ -110,10 +113,10 @@ class Remedies:
             if file.was_damaged and file.state != "deleted":
                 yield Obstacle(file.key, partial(self.delete, [file]))
         # The operator deletes no more files while the last deletes have not freed their space.
-        left = self.files.having("stored", "damaged", "uncertain")
-        if left and self._list_full() and not self._describe_unfreed():
-            some = [file for file in left if file.bucket.code and file.state == "stored"]
-            remedy = partial(self.delete, some or left[::-2] + self.files.having("uncertain"))
+        if self._list_full() and not self._describe_unfreed():
+            left = self.files.having("stored", "damaged")
+            some = [file for file in left if file.bucket.code] or left[::2]
+            remedy = partial(self.delete, some + self.files.having("uncertain"))
             yield Obstacle(r"\b(full|space|room|free)\b", remedy)
 
     def _list_full(self) -> list[str]:
