@@ -7,6 +7,9 @@ from tests.mutants.patch import Edit, Mutant
 LAYOUTS = "dynamo.kernel.membership.layout.service:LayoutService"
 TRANSFER = "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer"
 
+UNDRAINED = Edit(f"{TRANSFER}._is_leaving", "return self._layout", "return False and self._layout")
+"""Removes the second guard of a leaving member, which would hide the loss of the first."""
+
 UNTAKEN = Edit(
     "dynamo.kernel.membership.layout.progress:LayoutProgress.can_advance",
     "return not self._untaken(layout)",
@@ -52,6 +55,11 @@ MUTANTS = (
             Edit(
                 "dynamo.kernel.rebalance.cleanup:Cleanup._show",
                 "if behind:",
+                "if False:",
+            ),
+            Edit(
+                "dynamo.kernel.rebalance.cleanup:Cleanup._read_back",
+                "if record.siblings():",
                 "if False:",
             ),
         ),
@@ -133,13 +141,14 @@ MUTANTS = (
                 "acked_layout(name) < 0",
             ),
             UNFENCED,
+            UNDRAINED,
         ),
     ),
     Mutant(
         "pulled-while-earlier-writes-come",
         "An old owner lets a new one copy while it still takes writes of a hindered member.",
         ("I16", "I9"),
-        (UNFENCED,),
+        (UNFENCED, UNDRAINED),
     ),
     Mutant(
         "synced-before-pulling",
@@ -232,13 +241,13 @@ MUTANTS = (
         "only-copy-left-behind",
         "Reads switch to the pending ring although no new owner of some keys has copied them.",
         ("I16",),
-        (UNTAKEN, FORGOTTEN),
+        (UNTAKEN, FORGOTTEN, UNDRAINED),
     ),
     Mutant(
         "cut-off-owners-forgotten",
         "The ring changes although most owners of some keys are cut off and do not hear of it.",
         ("I9",),
-        (FORGOTTEN,),
+        (FORGOTTEN, UNDRAINED),
     ),
     Mutant(
         "half-is-most",

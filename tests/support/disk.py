@@ -59,6 +59,9 @@ class DamageHeard:
     def chunk_corrupt(self, digest: bytes, error: Exception) -> None:
         self.reports.append(digest)
 
+    def chunk_intact(self, digest: bytes) -> None:
+        pass
+
     def count_corruption(self, kind: str) -> None:
         self.reports.append(kind)
 

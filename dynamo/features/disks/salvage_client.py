@@ -51,7 +51,7 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         click.echo(printable(why), err=True)
     if progress["errors"]:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
-    click.echo("Keep the disk until a scrub finds no damaged file.", err=True)
+    click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
 
 
 def _describe(progress: dict[str, Any]) -> str:

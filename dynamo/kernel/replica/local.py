@@ -156,7 +156,12 @@ class LocalReplica:
             written.addCallback(lambda _: write())
         else:
             written = write()
+        written.addCallback(self._written, digest)
         return written.addErrback(self._not_written, digest, upload)
+
+    def _written(self, _: None, digest: bytes) -> None:
+        for watcher in self._records.damage_watchers:
+            watcher.chunk_intact(digest)
 
     def _not_written(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
         uses = self._records.uses

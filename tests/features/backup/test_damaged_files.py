@@ -93,7 +93,8 @@ def test_a_file_that_stays_unreadable_is_named_and_fails_the_restore(old, monkey
     assert "film: The cluster still cannot read it" in old.run("restore dir", 1).stderr
 
 
-def test_a_file_that_lost_too_many_fragments_is_restored_and_coded_again():
+@pytest.mark.parametrize("remedy", ["restore", "upload"])
+def test_a_file_that_lost_too_many_fragments_is_restored_and_coded_again(remedy):
     s3, body = S3Cluster(3), content(4 * MIB)
     s3.make_bucket()
     code = b'{"code": "2+1", "after_s": 0, "force": true}'
@@ -104,7 +105,10 @@ def test_a_file_that_lost_too_many_fragments_is_restored_and_coded_again():
     operator.run("make dir")
     corrupt_chunks(*s3.cluster.up[1:])
     s3.cluster.pass_time(11)
-    assert operator.counts("restore dir") == {"restored": 1}
+    if remedy == "restore":
+        assert operator.counts(f"restore dir {BUCKET}") == {"restored": 1}
+    else:
+        s3.put("film", body)
     wait_until_coded(s3)
     s3.cluster.pass_time(11)
     assert s3.get("film").body == body

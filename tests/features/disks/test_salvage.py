@@ -93,6 +93,7 @@ def test_replicas_are_repaired_from_data_that_was_set_aside(damaged, tmp_path) -
     directories.set_aside(tmp_path)
     done = salvage(damaged, tmp_path)
     assert (done.examined, done.chunks, done.errors) == (10, 30, [])
+    assert not any(node.background.corruption_repair.unreadable for node in damaged.up)
     assert damaged.bodies("n1", "k") == [BODY]
 
 

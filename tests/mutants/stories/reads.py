@@ -177,6 +177,7 @@ def an_owner_fails_during_a_write_and_its_first_handoff(s, a, b):
 
 @shows("record-without-chunks", size=3)
 def an_owner_gets_a_large_file_by_handoff(s, a, b, c):
+    s.pause_tasks("mending")  # It would fetch the missing chunks afterwards.
     s.resume_tasks("handoff")
     s.down(c)
     s.put("k", LARGE, at=a)

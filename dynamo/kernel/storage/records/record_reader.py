@@ -78,6 +78,9 @@ class DamageWatcher(Protocol):
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
         """Note that a key's record is corrupt. Each read that fails calls this."""
 
+    def chunk_intact(self, digest: bytes) -> None:
+        """Learn that a chunk has been written successfully."""
+
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
         """Note that a chunk is corrupt or missing."""
 
