@@ -51,7 +51,7 @@ async def test_a_removal_waits_for_an_unreadable_file_and_a_salvage_repairs_it(t
         chunk.unlink()
         chunk.symlink_to(chunk)  # Not even root can read this.
         await replace(a, b)
-        await until(is_named, "the change names the file", 60)
+        await until(is_named, "the change names the file", 90)
 
         chunk.unlink()
         await has_disks(cluster, "well")

@@ -141,7 +141,9 @@ class DiskRoster(Roster):
         self._opening = {index: self._opening.get(index, 0) for index in opening}
         self._still = {i: self._still.get(i, 0) for i, child in children.items() if child.is_still}
         for index, child in children.items():
-            if child.status is not None:
+            if child.left is not None:
+                self._own_faults.pop(index, None)  # Its disk stays listed until it is emptied.
+            elif child.status is not None:
                 why = child.status.why_not_ready
                 self._own_faults[index] = _FAULTS.get(why.code, "") if why else ""
         self._first = children[0].status if 0 in children else None
@@ -162,9 +164,10 @@ class DiskRoster(Roster):
         One that hangs or is read-only keeps the process that it has, which serves what it can.
         That ends when its member is out of the ring, which a failed disk cannot record itself.
         """
-        if disk.state != "stays" and self._is_out_of_ring(disk) and self._fault(disk):
-            return False
         seen = self._seen.get(disk.folder, SILENT)
+        is_given_up = disk.state == "lost" or (disk.state == "leaves" and seen.is_read_only)
+        if is_given_up and self._is_out_of_ring(disk) and self._fault(disk):
+            return False
         if disk.index in self._running:
             return seen is SILENT or is_at(disk, seen)
         return is_at(disk, seen) and not seen.is_read_only

@@ -45,7 +45,7 @@ class Host:
         disks = tuple(HostDisk(index, 5, index) for index in ring)
         status = ProcessStatus(None, True, 7001, frozenset((0, *ring)), disks)
         self.roster.observe(
-            {i: Mock(status=status, is_still=i in self.still) for i in (0, *running)}
+            {i: Mock(status=status, left=None, is_still=i in self.still) for i in (0, *running)}
         )
         self._clock.pump([1] * (SILENT_LOOKS + 2))
 
@@ -113,6 +113,18 @@ def test_a_read_only_disk_is_released_when_it_is_out_of_the_ring(host: Host, mon
     assert host.roster.wanted() == {0, 2}
     host.run(ring=(2,), running=(2,))
     assert host.faults() == {2: ""}
+
+
+def test_a_disk_that_left_despite_read_errors_is_still_emptied(host: Host) -> None:
+    host.set_state("leaves")
+    host.run()
+    first = Mock(status=ProcessStatus(None, True, 7001, frozenset((0, 2)), ()), left=None)
+    for left in (None, Mock()):
+        failing = Mock(status=Mock(why_not_ready=Mock(code="disk_fails")), left=left)
+        host.roster.observe({0: first, 1: failing})
+        assert 1 in host.roster.wanted()
+    host.run(ring=(2,), running=(2,))
+    assert host.roster.wanted() == {0, 1, 2}
 
 
 def test_a_disk_that_leaves_is_listed_until_its_folder_is_empty(host: Host) -> None:
