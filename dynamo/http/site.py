@@ -40,7 +40,11 @@ class Site(Port, ServerFactory):
     noisy = False
 
     def buildProtocol(self, addr: Any) -> Channel:
-        return Channel(self, self.front or self.router.serve, self.audit)
+        return Channel(self, self._serve, self.audit)
+
+    def _serve(self, request: Request) -> None:
+        # `front` may be set after a connection was accepted.
+        (self.front or self.router.serve)(request)
 
     def finish(self) -> Deferred[None]:
         """Close each connection after the response to its current request.

@@ -269,3 +269,12 @@ def test_a_node_without_connections_stops_at_once(faces: Site) -> None:
     finished: list[None] = []
     faces.finish().addCallback(finished.append)
     assert finished == [None]
+
+
+def test_a_new_front_gets_the_requests_of_open_connections(clock: Clock, echo: Echo) -> None:
+    served, seen = make_site(clock, echo), []
+    client = Client(served)
+    client.ask("GET", "/path/before")
+    served.front = seen.append
+    client.send(request_bytes("GET", "/path/after"))
+    assert [request.path for request in seen] == [b"/path/after"]

@@ -45,14 +45,15 @@ class Writers(RunningClients):
     A broken connection is a fault only at a node in `sound`.
     """
 
-    def __init__(self, cluster: Cluster, nodes: list[str]) -> None:
+    def __init__(self, cluster: Cluster, nodes: list[str], prefix: str = "") -> None:
         super().__init__(6)
+        self._prefix = prefix
         self._cluster, self._nodes = cluster, nodes
         self.sound = set(nodes)
         self.files: dict[str, bytes] = {}
         """The acknowledged files, by path."""
-        self.refusals_from = math.inf
-        """The time from which a node may answer 503."""
+        self.strict_from, self.strict_until = 0.0, math.inf
+        """Status 503 is a fault for the requests within this period."""
         self.slowest = 0.0
 
     async def _client(self, number: int) -> None:
@@ -60,7 +61,8 @@ class Writers(RunningClients):
         for count in itertools.count(number):
             if self._stopping:
                 return
-            path, body = f"/v1/buckets/b/objects/{number}%20{count}", os.urandom(SIZES[count % 6])
+            path = f"/v1/buckets/b/objects/{self._prefix}{number}%20{count}"
+            body = os.urandom(SIZES[count % 6])
             began = reactor.seconds()
             try:
                 put = await self._cluster.ask(node, "PUT", path, body)
@@ -70,7 +72,8 @@ class Writers(RunningClients):
                     continue  # The only owner has died with a part of the chunks.
                 got = await self._cluster.ask(node, "GET", path)
                 self.slowest = max(self.slowest, reactor.seconds() - began)
-                if 503 in (put.status, got.status) and reactor.seconds() >= self.refusals_from:
+                is_strict = self.strict_from <= began and reactor.seconds() < self.strict_until
+                if 503 in (put.status, got.status) and not is_strict:
                     continue
                 if (put.status, got.status, got.body == body) != (200, 200, True):
                     self.faults.append(f"{node} {path}: {put} {got.status} {got.body[:200]!r}")
@@ -150,19 +153,20 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         assert own == ([cores[:1], cores[1:]] if len(cores) == 2 else [cores, cores])
         # The owners have served all reads themselves, unless one was late.
         assert 'operation="read"' not in page or load.slowest >= LATE_S
-        load = Writers(cluster, ["n1"])
+        load = Writers(cluster, ["n1"], "later")
         load.files |= earlier
         load.start()
         await load.more(12)
         load.sound.clear()
-        # Requests wait only so long, and a busy machine may need longer to start a process.
-        load.refusals_from = reactor.seconds() + RETURN_S
+        # Requests that the process has begun may fail. Later ones wait, but only for `RETURN_S`.
+        load.strict_from, load.strict_until = math.inf, reactor.seconds() + RETURN_S
         os.kill(children(host)[2], signal.SIGKILL)
         await logs(host, "Process 2 has ended by signal 9")
+        load.strict_from = reactor.seconds()
         listing = await Client().ask(
             "GET", f"{host.url}/v1/buckets/b/objects", None, {"Connection": "close"}
         )
-        assert listing.status == 200 or reactor.seconds() >= load.refusals_from, listing
+        assert listing.status == 200 or reactor.seconds() >= load.strict_until, listing
         await load.more(40)
         await load.stop()
         host.kill()
