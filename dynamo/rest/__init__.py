@@ -12,5 +12,6 @@ They share the rest with S3 and with the routes of other features:
     digests                 the check of a body against what its client has sent
     conditional_requests    `If-Match` and its relatives, for reads and writes
     contexts                the causal context of a file, as a token
+    siblings                concurrent versions, as a list or as multipart/mixed
     object_response, ranges the answer to a GET of a file
 """

@@ -43,8 +43,8 @@ _WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
 _ACCEPTS = (b"Accept-Ranges", b"bytes")
 # Anyone may store an HTML file, and a browser would run its scripts with this node's origin. These
 # headers prevent that.
-_NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
-_SANDBOX = (b"Content-Security-Policy", b"sandbox")
+NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
+SANDBOX = (b"Content-Security-Policy", b"sandbox")
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -167,9 +167,9 @@ async def serve_version(
     if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
         return Answer(304, headers + _for_caches(version, stored))
     headers += meta_headers(version) if stored is None else stored
-    headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
+    headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, NO_SNIFFING)
     if shown.is_sandboxed:
-        headers.append(_SANDBOX)
+        headers.append(SANDBOX)
     start, stop, status = 0, version.size, shown.status
     span = shown.part
     has_range = b"range" in fields and (request.method == b"GET" or shown.head_has_ranges)
@@ -189,11 +189,11 @@ async def serve_version(
         request.begin(status, headers)
         return None
     pieces = coordinator.stream(found, version, start, stop, shown.customer_key)
-    await _stream(request, status, headers, pieces, stop - start)
+    await stream_body(request, status, headers, pieces, stop - start)
     return None
 
 
-async def _stream(
+async def stream_body(
     request: Request, status: int, headers: Headers, pieces: AsyncIterator[bytes], size: int
 ) -> None:
     """Send `size` bytes to the client. The headers go out with the first piece."""

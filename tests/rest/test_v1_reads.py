@@ -209,7 +209,7 @@ def test_a_stream_can_be_closed_while_it_waits_for_a_piece() -> None:
         yield b""
 
     nobody: Any = None
-    stream = object_response._stream(nobody, 200, [], pieces(), 10)
+    stream = object_response.stream_body(nobody, 200, [], pieces(), 10)
     stream.send(None)
     stream.close()
 

@@ -7,7 +7,7 @@ import mimetypes
 import attrs
 
 from dynamo.errors import NoSuchFile
-from dynamo.http.description import about, describe
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
@@ -15,16 +15,26 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.client_rights import rights_of
+from dynamo.rest.contexts import partial_context_token
 from dynamo.rest.forms.fields import refuse_query
 from dynamo.rest.object_response import (
     FOUND,
     READ_ERRORS,
     READ_HEADERS,
     UNTYPED,
+    Binary,
     describe_content,
     found_headers,
+    node_headers,
     serve_despite_replacement,
     serve_version,
+)
+from dynamo.rest.siblings import (
+    MIXED,
+    SIBLING_COUNT,
+    is_multipart_preferred,
+    serve_multipart,
+    sibling_headers,
 )
 from dynamo.rest.write_headers import CONTENT_ENCODING
 
@@ -37,7 +47,6 @@ _PACKED = {
     "compress": "application/x-compress",
 }
 """Media types of compressed files, by the name that `mimetypes` gives the compression."""
-_SIBLINGS = {"X-Dynamo-Siblings": about(int, "The number of concurrent versions, if above 1.")}
 
 
 @attrs.define(eq=False)
@@ -53,12 +62,19 @@ class FileDownload:
         "Forms",
         needs="read",
         headers=READ_HEADERS,
-        answers=describe_content({**FOUND, **_SIBLINGS}),
+        answers={
+            **describe_content({**FOUND, **SIBLING_COUNT}),
+            300: Returned(
+                {MIXED: Binary},
+                "All siblings, for `Accept: multipart/mixed`.",
+                {**FOUND, **SIBLING_COUNT},
+            ),
+        },
         errors=(NoSuchFile, *READ_ERRORS),
         has_head=True,
     )
     async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
-        """Download a file. Of concurrent versions, this is the newest."""
+        """Download a file. Of siblings this is the newest, and the context spares the others."""
         name = decode_bucket(bucket)
         path = decode_key(key)
         refuse_query(request)
@@ -70,10 +86,20 @@ class FileDownload:
         live = found.record.siblings()
         if not live:
             raise NoSuchFile(name, path)
-        headers = found_headers(self.coordinator, found)
-        if len(live) > 1:
-            headers.append((b"X-Dynamo-Siblings", b"%d" % len(live)))
         newest = live[0]
+        if len(live) == 1:
+            headers = found_headers(self.coordinator, found)
+        elif is_multipart_preferred(request):
+            headers = found_headers(self.coordinator, found) + sibling_headers(len(live))
+            await serve_multipart(request, self.coordinator, found, headers)
+            return None
+        else:
+            context = partial_context_token(self.coordinator, found, newest)
+            headers = [
+                *node_headers(found.coordinator, found.replicas),
+                (b"X-Dynamo-Context", context.encode()),
+                *sibling_headers(len(live)),
+            ]
         rights_of(request).require_stored(name, path, newest)
         kind = newest.content_type
         if not kind or kind == UNTYPED:

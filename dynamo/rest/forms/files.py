@@ -34,6 +34,7 @@ from dynamo.rest.forms.fields import (
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
+from dynamo.rest.siblings import Sibling, list_siblings
 
 _OPTIONS = RequestOptions()
 _NAMES = frozenset(("name", "bucket"))
@@ -71,13 +72,17 @@ class _FoundFile(Success):
     """The file exists."""
 
     url: str
-    """The path of its content."""
+    """The path of its content, or of the newest sibling."""
 
     context: str
     """Send this with an update or a delete, to replace just what you have read."""
 
     vector_clocks: dict[str, dict[str, int]]
     """The vector clock of the file on each node that had answered by then."""
+
+    siblings: list[Sibling] | msgspec.UnsetType = msgspec.UNSET
+    """All concurrent versions, newest first, if there are several. `context` covers them all, so
+    merge their contents before an update."""
 
 
 @attrs.define(eq=False)
@@ -154,13 +159,14 @@ class FileForms:
         errors=(NoSuchBucket, NoSuchFile),
     )
     async def read_file(self, request: Request) -> Answer:
-        """Get the context, the vector clocks and the URL of a file."""
+        """Get the context, the vector clocks and the URL of a file, and list its siblings."""
         bucket, key = bucket_and_key(await read_form(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
         await rights_of(request).look_and_require("read", bucket, key)
         request.foreground = True
         found = await self.coordinator.get(bucket, key, options=_OPTIONS)
-        if not found.record.siblings():
+        live = found.record.siblings()
+        if not live:
             raise NoSuchFile(bucket, key)
         content = _FoundFile(
             status="Success",
@@ -168,6 +174,7 @@ class FileForms:
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             context=context_token(self.coordinator, found),
             vector_clocks=_vector_clocks(found.clocks),
+            siblings=list_siblings(bucket, key, live) if len(live) > 1 else msgspec.UNSET,
         )
         return answer(content)
 

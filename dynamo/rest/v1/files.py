@@ -13,10 +13,7 @@ from dynamo.http.errors import Answer, answer_error, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.hosts import host_of
-from dynamo.kernel.model.actors import node_of, short_names
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.rest.client_rights import rights_of
@@ -29,7 +26,6 @@ from dynamo.rest.object_response import (
     READ_HEADERS,
     UNTYPED,
     Binary,
-    Headers,
     describe_content,
     found_headers,
     header_value,
@@ -42,10 +38,18 @@ from dynamo.rest.parameters import (
     RETRY,
     VERSION_TAG,
     WRITE_OPTIONS,
-    Moment,
     read_attempt,
     read_options,
     read_query,
+)
+from dynamo.rest.siblings import (
+    MIXED,
+    SIBLING_COUNT,
+    Sibling,
+    is_multipart_preferred,
+    list_siblings,
+    serve_multipart,
+    sibling_headers,
 )
 from dynamo.rest.v1.listing import ListingApi
 from dynamo.rest.write_headers import (
@@ -56,7 +60,6 @@ from dynamo.rest.write_headers import (
     read_upload,
     refuse_unheeded,
 )
-from dynamo.text.moments import timestamp
 
 _GET_PARAMETERS: Named = {
     "version": about(str, "The id of one of several concurrent versions, or of an old version."),
@@ -74,24 +77,10 @@ class _StoredFile(msgspec.Struct):
     etag: str
 
 
-class _Sibling(msgspec.Struct):
-    """A version beside concurrent ones."""
-
-    id: str
-    """Get its content with `?version=`."""
-
-    node: str
-    modified: Moment
-    size: int
-    etag: str
-    clock: dict[str, int]
-    """The node that has named the version, and its counter."""
-
-
 class _Siblings(msgspec.Struct):
     """The concurrent versions of a file, the newest first."""
 
-    versions: list[_Sibling]
+    versions: list[Sibling]
     context: str
     """A write with this as its `X-Dynamo-Context` replaces all of them."""
 
@@ -178,8 +167,12 @@ class FilesApi:
         query=_GET_PARAMETERS,
         headers=READ_HEADERS,
         answers={
-            **describe_content({**_VERSION, **FOUND}),
-            300: Returned(_Siblings, headers=FOUND),
+            **describe_content({**_VERSION, **FOUND, **SIBLING_COUNT}),
+            300: Returned(
+                {"application/json": _Siblings, MIXED: Binary},
+                "The siblings, newest first. With `Accept: multipart/mixed`, their contents.",
+                {**FOUND, **SIBLING_COUNT},
+            ),
         },
         errors=(NoSuchFile, NoSuchVersion, *READ_ERRORS),
         error_headers={404: FOUND},
@@ -212,12 +205,18 @@ class FilesApi:
             # A deleted file still has a context, which the client can send with its next write.
             missing = answer_error(NoSuchFile(name, path), request.path)
             return Answer(missing.status, [*missing.headers, *headers], missing.body)
+        if len(live) > 1:
+            headers += sibling_headers(len(live))
         if wanted is not None:
             version = _pick(live, wanted)
-        elif len(live) > 1:
-            return _choices(context_token(self.coordinator, found), live, headers)
-        else:
+        elif len(live) == 1:
             version = live[0]
+        elif is_multipart_preferred(request):
+            await serve_multipart(request, self.coordinator, found, headers)
+            return None
+        else:
+            context = context_token(self.coordinator, found)
+            return json_answer(_Siblings(list_siblings(name, path, live), context), 300, headers)
         rights_of(request).require_stored(name, path, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
         kind = version.content_type or UNTYPED
@@ -247,23 +246,3 @@ def _pick(live: tuple[Version, ...], wanted: str) -> Version:
         if version.id == wanted:
             return version
     raise NoSuchVersion(f"The file has no version {wanted!r}. It may have been replaced.")
-
-
-def _choices(context: str, live: tuple[Version, ...], headers: Headers) -> Answer:
-    """Return a response 300 that lists the concurrent versions (siblings).
-
-    A client that writes with this `context` replaces all of them, and so resolves the conflict.
-    """
-    names = short_names(version.actor for version in live)
-    versions = [
-        _Sibling(
-            id=version.id,
-            node=host_of(node_of(version.actor)),
-            modified=timestamp(wall_ms_of(version.stamp)),
-            size=version.size,
-            etag=version.etag,
-            clock={names[version.actor]: version.counter},
-        )
-        for version in live
-    ]
-    return json_answer(_Siblings(versions, context), 300, headers)

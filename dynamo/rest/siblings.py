@@ -1,0 +1,143 @@
+"""The siblings of a file in a response: as a JSON list, or with their contents as multipart."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from hashlib import blake2b
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+from werkzeug.http import parse_accept_header
+
+from dynamo.http.description import Named, about
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.actors import node_of, short_names
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.names import encode_key, encode_segment
+from dynamo.kernel.model.record import Version
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.contexts import context_token
+from dynamo.rest.object_response import (
+    NO_SNIFFING,
+    SANDBOX,
+    UNTYPED,
+    Headers,
+    header_value,
+    http_date,
+    meta_headers,
+    stream_body,
+)
+from dynamo.rest.parameters import Moment
+from dynamo.text.moments import timestamp
+
+MIXED = "multipart/mixed"
+SIBLING_COUNT: Named = {"X-Dynamo-Siblings": about(int, "The number of siblings, if above 1.")}
+
+_BUFFER_BYTES = 64 * 1024
+"""Small parts are sent together. An error before the first write still gets a proper status."""
+
+
+class Sibling(msgspec.Struct):
+    """One of the concurrent versions of a file."""
+
+    id: str
+    node: str
+    modified: Moment
+    size: int
+    etag: str
+    clock: dict[str, int]
+    """The node that has named the version, and its counter."""
+
+    url: str
+    """The path of its content. It returns 404 once a write has replaced this sibling."""
+
+
+def list_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[Sibling]:
+    """Describe the siblings of a file."""
+    names = short_names(version.actor for version in versions)
+    path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}"
+    return [
+        Sibling(
+            id=version.id,
+            node=host_of(node_of(version.actor)),
+            modified=timestamp(wall_ms_of(version.stamp)),
+            size=version.size,
+            etag=version.etag,
+            clock={names[version.actor]: version.counter},
+            url=f"{path}?version={quote(version.id, safe='')}",
+        )
+        for version in versions
+    ]
+
+
+def sibling_headers(count: int) -> Headers:
+    """Return the extra headers of a GET for a file with several siblings."""
+    return [(b"X-Dynamo-Siblings", b"%d" % count), (b"Vary", b"Accept")]
+
+
+def is_multipart_preferred(request: Request) -> bool:
+    """Return True if Accept names multipart/mixed, and does not rank JSON higher."""
+    accepted = parse_accept_header(request.header(b"accept"))
+    quality = {kind.partition(";")[0].lower(): q for kind, q in accepted}
+    return 0 < quality.get(MIXED, 0) >= quality.get("application/json", 0)
+
+
+async def serve_multipart(
+    request: Request, coordinator: Coordinator, found: ReadResult, more: Headers
+) -> None:
+    """Stream all siblings, newest first, as one response with status 300 (RFC 2046 §5.1)."""
+    versions = found.record.siblings()
+    for version in versions:
+        rights_of(request).require_stored(found.bucket.name, found.key, version)
+    # No sibling can contain the boundary, because it depends on the digests of all of them.
+    seed = context_token(coordinator, found) + "".join(version.etag for version in versions)
+    boundary = blake2b(seed.encode(), digest_size=20).hexdigest().encode()
+    parts = [(_part_head(boundary, version), version) for version in versions]
+    end = b"--%b--\r\n" % boundary
+    size = sum(len(head) + version.size + 2 for head, version in parts) + len(end)
+    headers = [
+        *more,
+        (b"Content-Type", b"%b; boundary=%b" % (MIXED.encode(), boundary)),
+        (b"Content-Length", b"%d" % size),
+        NO_SNIFFING,
+        SANDBOX,
+    ]
+    if request.method == b"HEAD":
+        request.begin(300, headers)
+    else:
+        await stream_body(request, 300, headers, _body(coordinator, found, parts, end), size)
+
+
+async def _body(
+    coordinator: Coordinator, found: ReadResult, parts: list[tuple[bytes, Version]], end: bytes
+) -> AsyncIterator[bytes]:
+    buffer = b""
+    for head, version in parts:
+        buffer += head
+        if version.size:
+            pieces: Any = coordinator.stream(found, version, 0, version.size)
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    buffer += piece
+                    if len(buffer) >= _BUFFER_BYTES:
+                        yield buffer
+                        buffer = b""
+        buffer += b"\r\n"
+    yield buffer + end
+
+
+def _part_head(boundary: bytes, version: Version) -> bytes:
+    headers = [
+        (b"Content-Type", header_value(version.content_type or UNTYPED)),
+        (b"Content-Length", b"%d" % version.size),
+        (b"ETag", b'"%b"' % version.etag.encode()),
+        (b"Last-Modified", http_date(wall_ms_of(version.stamp) // 1000).encode()),
+        (b"X-Dynamo-Version", header_value(version.id)),
+        *meta_headers(version),
+    ]
+    return b"--%b\r\n%b\r\n" % (boundary, b"".join(b"%b: %b\r\n" % each for each in headers))
