@@ -19,11 +19,18 @@ from typing import Any
 
 from OpenSSL import SSL
 from twisted.internet.error import ConnectionDone, ConnectionLost
-from twisted.internet.interfaces import IAddress, IConsumer, IProtocol, IPushProducer, ITransport
+from twisted.internet.interfaces import (
+    IAddress,
+    IConsumer,
+    IHalfCloseableProtocol,
+    IProtocol,
+    IPushProducer,
+    ITransport,
+)
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
-from zope.interface import implementer
+from zope.interface import alsoProvides, implementer
 
 from dynamo.runtime.direct_write import DirectWriter
 
@@ -77,6 +84,8 @@ class TlsTransport(Protocol):
         """True if no more bytes are accepted from either side."""
         self._is_closed = False
         """True if nothing more is sent either."""
+        self._is_half_closed = False
+        """True if the other side has sent close_notify, and may still read."""
         self._error: Failure | None = None
 
     # Events from the TCP connection.
@@ -89,13 +98,19 @@ class TlsTransport(Protocol):
             self._receive(b"")
 
     def dataReceived(self, data: bytes) -> None:
-        if not self._is_closed:
+        if not (self._is_closed or self._is_half_closed):
             self._receive(data)
+
+    def readConnectionLost(self) -> None:
+        """Ignore the FIN that follows close_notify. The protocol has been told already."""
+
+    def writeConnectionLost(self) -> None:
+        """Do nothing, because this layer never closes only its own direction."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._error is not None:
             reason = self._error
-        elif reason.check(ConnectionDone) and not self.disconnecting:
+        elif reason.check(ConnectionDone) and not (self.disconnecting or self._is_half_closed):
             # Without a goodbye in TLS, anybody on the network may have cut the connection.
             reason = Failure(ConnectionLost())
         self._stop_sending()
@@ -130,9 +145,22 @@ class TlsTransport(Protocol):
         if not is_done:
             self._send(self._take_output())
         if is_over:
-            self.loseConnection()
+            self._end_input()
         elif self._unsent:
             self._flush()
+
+    def _end_input(self) -> None:
+        """Handle close_notify. Since TLS 1.3 it ends only one direction (RFC 8446 §6.1)."""
+        protocol = IHalfCloseableProtocol(self._protocol, None)
+        can_send = self._is_established and self._tls.get_protocol_version() >= SSL.TLS1_3_VERSION
+        if protocol is None or not can_send:
+            self.loseConnection()
+            return
+        self._is_half_closed = True
+        # Only from now on: a FIN without close_notify may be forged, and ends the connection.
+        alsoProvides(self, IHalfCloseableProtocol)
+        protocol.readConnectionLost()
+        self._flush()
 
     def _decrypt_one(self, data: bytes, records: list[bytes]) -> bool:
         """Add the content of one record. Return False if the record was a message of TLS itself.

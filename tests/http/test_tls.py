@@ -13,10 +13,12 @@ from typing import Any
 import pytest
 from OpenSSL import SSL
 from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.internet.protocol import Protocol
 from twisted.internet.tcp import Connection
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
+from zope.interface import alsoProvides
 
 from dynamo.config.client_certificates import issue
 from dynamo.http.certificates import IssuedCertificate
@@ -31,7 +33,7 @@ class Inside(Protocol):
 
     def __init__(self) -> None:
         self.got: list[bytes] = []
-        self.is_paused = False
+        self.is_paused = self.has_input_ended = False
         self.reason: type[BaseException] | None = None
 
     def dataReceived(self, data: bytes) -> None:
@@ -39,6 +41,9 @@ class Inside(Protocol):
 
     def connectionLost(self, reason: Any = None) -> None:
         self.reason = reason.type
+
+    def readConnectionLost(self) -> None:
+        self.has_input_ended = True
 
     def pauseProducing(self) -> None:
         self.is_paused = True
@@ -220,6 +225,41 @@ def test_the_bytes_before_a_goodbye_arrive(pair: Pair) -> None:
     pair.send(b"")
     pair.turn()
     assert (pair.inside.got, pair.inside.reason) == ([b"last words"], ConnectionDone)
+
+
+@pytest.mark.parametrize("new", [ssl.TLSVersion.TLSv1_3], indirect=True)
+@pytest.mark.parametrize("with_fin", [False, True])
+def test_close_notify_in_tls_1_3_leaves_the_response_open(pair: Pair, with_fin: bool) -> None:
+    alsoProvides(pair.inside, IHalfCloseableProtocol)
+    pair.client.write(b"request")
+    with suppress(ssl.SSLWantReadError):
+        pair.client.unwrap()
+    pair.send(b"")
+    if with_fin:
+        pair.tcp.readConnectionLost(Failure(ConnectionDone()))
+    assert (pair.inside.got, pair.inside.has_input_ended) == ([b"request"], True)
+    pair.server.write(bytes(3 * MIB))
+    pair.settle()
+    assert len(pair.got) == 3 * MIB
+    pair.server.loseConnection()
+    pair.turn()
+    assert pair.inside.reason is ConnectionDone
+
+
+@pytest.mark.parametrize("new", [ssl.TLSVersion.TLSv1_2], indirect=True)
+def test_close_notify_in_tls_1_2_ends_both_directions(pair: Pair) -> None:
+    alsoProvides(pair.inside, IHalfCloseableProtocol)
+    with suppress(ssl.SSLWantReadError):
+        pair.client.unwrap()
+    pair.send(b"")
+    pair.turn()
+    assert pair.inside.reason is ConnectionDone
+
+
+def test_a_fin_without_close_notify_is_no_half_close(pair: Pair) -> None:
+    alsoProvides(pair.inside, IHalfCloseableProtocol)
+    pair.tcp.readConnectionLost(Failure(ConnectionDone()))
+    assert (pair.inside.reason, pair.inside.has_input_ended) == (ConnectionLost, False)
 
 
 def test_an_end_without_a_goodbye_is_not_a_clean_one(pair: Pair) -> None:
