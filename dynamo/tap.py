@@ -10,6 +10,7 @@ happens before twistd becomes a daemon or opens the log.
 from __future__ import annotations
 
 import os
+import shlex
 import socket
 import sys
 import threading
@@ -19,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import ILogObserver, globalLogPublisher
@@ -249,12 +250,34 @@ def makeService(options: Options) -> IService:
         # --reactor.
         from twisted.internet import reactor
 
-        return (_make_host if is_host else _make_node)(config, twistd, reactor)
+        service = (_make_host if is_host else _make_node)(config, twistd, reactor)
+        _announce_daemon(config, twistd)
+        return service
     except ConfigError as error:
         raise SystemExit(str(locate(error, path, os.environ))) from None
     except DynamoError as error:
         text = str(error)
         raise SystemExit(text if text.startswith(path) else f"{path}: {text}") from None
+
+
+def _announce_daemon(config: Config, twistd: Mapping[str, Any]) -> None:
+    """Print where a daemon will listen and log, while it still has the terminal."""
+    if not twistd or twistd.get("nodaemon") or twistd.get("debug") or twistd.get("logfile") == "-":
+        return
+    ports = ", ".join(f"{at} ({name})" for name, at in asdict(config.listen).items() if at)
+    lines = [
+        f"Starting {config.node.name} in the background on {ports}.",
+        f"Log: {'syslog' if twistd.get('syslog') else _log_path(twistd)}",
+    ]
+    if twistd.get("pidfile"):
+        pid_file = os.path.abspath(os.path.join(twistd.get("rundir", "."), twistd["pidfile"]))
+        lines.append(f"To stop it: kill $(cat {shlex.quote(pid_file)})")
+    with suppress(OSError, UnicodeError):  # A closed output must not prevent the start.
+        print(*lines, sep="\n", flush=True)
+
+
+def _log_path(twistd: Mapping[str, Any]) -> str:
+    return os.path.abspath(twistd.get("logfile") or "twistd.log")
 
 
 def _check_ports(config: Config, path: str, patience_s: float) -> Config:
@@ -402,5 +425,5 @@ def _observer(
         return None, nothing
     if path == "-" or (foreground and not path):
         return log.observer(log.open_stdout(), config.log.format, config.log.level), nothing
-    file = log.open_file(os.path.abspath(path or "twistd.log"), reactor.callFromThread)
+    file = log.open_file(_log_path(twistd), reactor.callFromThread)
     return log.observer(file, config.log.format, config.log.level), file.reopen

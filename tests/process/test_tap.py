@@ -169,3 +169,16 @@ def test_a_storage_fault_at_the_start_is_reported_in_one_line(
     with pytest.raises(SystemExit) as end:
         tap.makeService(options(nodaemon=True))
     assert end.value.code == "n.yaml: the disk is on fire"
+
+
+@pytest.mark.usefixtures("made")
+def test_only_a_daemon_prints_where_it_listens_and_logs(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    tap.makeService(options(nodaemon=True))
+    assert capfd.readouterr().out == ""
+    tap.makeService(options(nodaemon=False, pidfile="twistd.pid"))
+    assert capfd.readouterr().out.endswith(
+        " in the background on 127.0.0.1:8001 (api), 127.0.0.1:7001 (cluster).\n"
+        f"Log: {tmp_path}/twistd.log\nTo stop it: kill $(cat {tmp_path}/twistd.pid)\n"
+    )
