@@ -1,6 +1,7 @@
 """Prints the changes of a bucket as they happen, and goes on where it was after a restart.
 
     make run                              # three nodes on this machine
+    . .venv/bin/activate
     python examples/follow.py photos      # all files that are there, and then each change
     python examples/follow.py photos 0    # the same, but it ends when there is nothing new
 
@@ -14,39 +15,28 @@ from __future__ import annotations
 
 import json
 import os
-import ssl
 import sys
 import time
-import urllib.error
-import urllib.request
 from pathlib import Path
 from urllib.parse import quote
 
+from dynamo.client import Client, Failure
+
 NODE = os.environ.get("NODE", "http://localhost:8001")
-KEY = os.environ.get("DYNAMO_KEY", "").strip()
-TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 
 
 def read_page(bucket: str, position: str, wait_s: int) -> dict:
     """Return the next page. Try again for a minute if the cluster cannot answer."""
-    url = f"{NODE}/v1/buckets/{quote(bucket, safe='')}/changes?after={position}&wait={wait_s}"
-    asked = urllib.request.Request(url, headers={"Authorization": f"Bearer {KEY}"} if KEY else {})
-    for _ in range(60):
+    path = f"/v1/buckets/{quote(bucket, safe='')}/changes?after={position}&wait={wait_s}"
+    deadline = time.monotonic() + wait_s + 60
+    while True:
         try:
-            with urllib.request.urlopen(asked, timeout=wait_s + 30, context=TLS) as answer:
-                return json.load(answer)
-        except urllib.error.HTTPError as error:
-            why = json.load(error)["detail"]
-            if error.status == 403 and not KEY:
-                why += " Set DYNAMO_KEY to ID.SECRET."
-            if error.status != 503:
-                break
-        except OSError as error:
-            why = f"No node answers at {NODE}: {error}"
-            if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
-                break
+            with Client(NODE, timeout=wait_s + 30) as client:
+                return client.request("GET", path).json()
+        except Failure as failure:
+            if not failure.is_temporary or time.monotonic() > deadline:
+                raise SystemExit(str(failure)) from None
         time.sleep(1)
-    raise SystemExit(why)
 
 
 def follow(bucket: str, wait_s: int) -> None:

@@ -1,6 +1,7 @@
 """A lock with a fencing token, for programs on several machines.
 
     make run                                  # three nodes on this machine
+    . .venv/bin/activate
     python examples/lock.py alice             # takes the lock, writes a report, frees the lock
 
 For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
@@ -17,49 +18,28 @@ from __future__ import annotations
 
 import json
 import os
-import ssl
 import sys
 import time
-import urllib.error
-import urllib.request
-import uuid
 from typing import Any
 
-BUCKET = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets/locks"
-KEY = os.environ.get("DYNAMO_KEY", "").strip()
-TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
+from dynamo.client import Client, Failure
+
+NODE = os.environ.get("NODE", "http://localhost:8001")
 LEASE_S = float(os.environ.get("LEASE_S", "10"))
-TRIES = 5
+client = Client(NODE)
 
 
 def request(method: str, path: str, content: Any = None, **headers: str) -> tuple[int, Any, str]:
-    """Return the status, the content and the ETag of an answer. Try again if the node is busy.
+    """Send JSON to a path in the lock's bucket. Return the status, the content and the ETag.
 
-    All tries have one `Idempotency-Key`, so a repeated write gets the answer of the first try.
+    The client retries with an idempotency key, so a repeated write gets the first one's response.
     """
     fields = {name.replace("_", "-"): value for name, value in headers.items()}
     body = None if content is None else json.dumps(content).encode()
     if body is not None:
-        fields |= {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
-    if KEY:
-        fields["Authorization"] = f"Bearer {KEY}"
-    asked = urllib.request.Request(BUCKET + path, body, fields, method=method)
-    for _ in range(TRIES):
-        try:
-            answer = urllib.request.urlopen(asked, timeout=30, context=TLS)
-        except urllib.error.HTTPError as error:
-            answer = error
-        except OSError as error:
-            raise SystemExit(f"No node answers at {BUCKET}: {error}") from None
-        if answer.status != 503:
-            break
-        time.sleep(1)
-    if answer.status == 403 and not KEY:
-        raise SystemExit("This cluster asks for an access key. Set DYNAMO_KEY to ID.SECRET.")
-    found = json.load(answer)
-    if answer.status not in (200, 201, 404, 412):
-        raise SystemExit(f"{method} {BUCKET}{path} has failed: {found}")
-    return answer.status, found, answer.headers.get("ETag", "")
+        fields["Content-Type"] = "application/json"
+    answer = client.request(method, f"/v1/buckets/locks{path}", body, fields, accept=(404, 412))
+    return answer.status, answer.json(), answer.headers.get("ETag", "")
 
 
 def read(name: str) -> tuple[dict[str, Any], str]:
@@ -105,12 +85,19 @@ def write_report(token: int, text: str) -> bool:
             return True
 
 
-if __name__ == "__main__":
+def main() -> None:
     if len(sys.argv) != 2:
         raise SystemExit("Give your name: python examples/lock.py alice")
-    request("PUT", "", {"conflicts": "latest", "quorum": "strict"})
+    client.create_bucket("locks", conflicts="latest", quorum="strict")
     mine = acquire(sys.argv[1])
     if not write_report(mine, f"Written by {sys.argv[1]}."):
         raise SystemExit(f"Token {mine} is too old. Another has taken the lock meanwhile.")
     release(mine)
     print(f"{sys.argv[1]} has written the report with token {mine}.")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except Failure as failure:
+        raise SystemExit(str(failure)) from None

@@ -1,6 +1,7 @@
 """A shopping cart that loses nothing when two people change it at once.
 
     make run                                  # three nodes on this machine
+    . .venv/bin/activate
     python examples/shopping_cart.py add milk
     python examples/shopping_cart.py show
 
@@ -16,61 +17,64 @@ from __future__ import annotations
 
 import json
 import os
-import ssl
 import sys
-import urllib.error
-import urllib.request
+from urllib.parse import urlsplit
 
-BUCKET = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets/carts"
+from dynamo.client import Client, Failure, NotFound
+
+NODE = os.environ.get("NODE", "http://localhost:8001")
+BUCKET = f"{NODE}/v1/buckets/carts"
 CART = f"{BUCKET}/objects/alice"
-KEY = os.environ.get("DYNAMO_KEY", "").strip()
-TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
+client = Client(NODE)
+
+
+def encode(items: set[str]) -> bytes:
+    return json.dumps(sorted(items)).encode()
+
+
+def decode(cart: bytes | None) -> set[str]:
+    return set(json.loads(cart)) if cart else set()
+
+
+def merge(siblings: list[bytes]) -> bytes:
+    """Return one cart with the items of all siblings."""
+    return encode({item for sibling in siblings for item in decode(sibling)})
+
+
+def add(item: str) -> None:
+    """Add an item to the cart and replace the siblings that were read."""
+    client.update("carts", "alice", lambda cart: encode(decode(cart) | {item}), merge)
+
+
+def read_cart() -> tuple[set[str], str]:
+    """Return all items of all siblings, and the context that stands for these siblings."""
+    try:
+        cart = client.get("carts", "alice")
+    except NotFound as missing:
+        return set(), missing.context or ""
+    return decode(merge([sibling.data for sibling in cart.siblings])), cart.context
 
 
 def request(
     method: str, url: str, body: bytes | None = None, context: str = ""
 ) -> tuple[int, bytes, str]:
-    """Return the status, the body and the context of an answer."""
+    """Return the status, body and context of a raw request. Try `request("GET", CART)`."""
+    node = "{0.scheme}://{0.netloc}".format(urlsplit(url))
     headers = {"X-Dynamo-Context": context} if context else {}
-    if KEY:
-        headers["Authorization"] = f"Bearer {KEY}"
-    asked = urllib.request.Request(url, body, headers, method=method)
-    try:
-        answer = urllib.request.urlopen(asked, timeout=30, context=TLS)
-    except urllib.error.HTTPError as error:
-        answer = error
-    except urllib.error.URLError as error:
-        raise SystemExit(f"No node answers at {url}: {error.reason}") from None
-    if answer.status == 403 and not KEY:
-        raise SystemExit("This cluster asks for an access key. Set DYNAMO_KEY to ID.SECRET.")
-    return answer.status, answer.read(), answer.headers.get("X-Dynamo-Context", "")
+    with Client(node) as raw:
+        answer = raw.request(method, url[len(node) :], body, headers, accept=(*range(400, 600),))
+    return answer.status, answer.body, answer.headers.get("X-Dynamo-Context", "")
 
 
-def read_cart() -> tuple[set[str], str]:
-    """Return all items of all siblings, and the context that stands for these siblings."""
-    status, body, context = request("GET", CART)
-    if status == 200:
-        return set(json.loads(body)), context
-    if status == 300:  # several siblings: the answer lists them, and each has an address
-        siblings = [
-            request("GET", f"{CART}?version={v['id']}")[1] for v in json.loads(body)["versions"]
-        ]
-        return {item for sibling in siblings for item in json.loads(sibling)}, context
-    if status == 404:
-        return set(), context
-    raise SystemExit(f"The cart cannot be read: {body.decode()}")
-
-
-def add(item: str) -> None:
-    """Add an item to the cart and replace the siblings that were read."""
-    items, context = read_cart()
-    status, body, _ = request("PUT", CART, json.dumps(sorted(items | {item})).encode(), context)
-    if status != 200:
-        raise SystemExit(f"The cart cannot be written: {body.decode()}")
-
-
-if __name__ == "__main__":
-    request("PUT", BUCKET)
+def main() -> None:
+    client.create_bucket("carts")
     if sys.argv[1:2] == ["add"] and len(sys.argv) == 3:
         add(sys.argv[2])
     print(", ".join(sorted(read_cart()[0])) or "The cart is empty.")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except Failure as failure:
+        raise SystemExit(str(failure)) from None

@@ -20,40 +20,30 @@ import hmac
 import io
 import json
 import os
-import ssl
 import sys
-import urllib.error
-import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import quote, unquote_plus
+from urllib.parse import unquote_plus
 
 from PIL import Image, ImageOps
 
-BUCKETS = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets"
-KEY = os.environ.get("DYNAMO_KEY")
-"""An access key as ID.SECRET, if the cluster asks for one."""
+from dynamo.client import Client, Failure, NotFound
 
-TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
+NODE = os.environ.get("NODE", "http://localhost:8001")
+client = Client(NODE, timeout=8)
 SIZE = (256, 256)
 EVENT_BYTES_MAX = 1024 * 1024
 
 
 def request(method: str, path: str, body: bytes | None = None, kind: str = "") -> bytes | None:
     """Return the body of a node's answer, or None for status 404. Raise `OSError` if it fails."""
-    headers = {"Authorization": f"Bearer {KEY}"} if KEY else {}
-    if kind:
-        headers["Content-Type"] = kind
+    headers = {"Content-Type": kind} if kind else {}
     try:
-        asked = urllib.request.Request(BUCKETS + path, body, headers, method=method)
-        with urllib.request.urlopen(asked, timeout=8, context=TLS) as answer:
-            return bytes(answer.read())
-    except urllib.error.HTTPError as error:
-        if error.status == 403 and not KEY:
-            raise OSError("It asks for an access key. Set DYNAMO_KEY to ID.SECRET.") from None
-        if error.status != 404:
-            raise
+        return client.request(method, f"/v1/buckets{path}", body, headers).body
+    except NotFound:
         return None
+    except Failure as failure:
+        raise OSError(str(failure)) from None
 
 
 def shrink(photo: bytes) -> bytes | None:
@@ -70,13 +60,14 @@ def shrink(photo: bytes) -> bytes | None:
 
 def update_thumbnail(key: str) -> None:
     """Make or delete the thumbnail of a file."""
-    path = f"/objects/{quote(key, safe='')}"
-    photo = request("GET", f"/photos{path}")
-    small = shrink(photo) if photo else None
+    try:
+        small = shrink(client.get("photos", key).siblings[0].data)
+    except NotFound:
+        small = None
     if small is None:
-        request("DELETE", f"/thumbnails{path}")
-    elif request("PUT", f"/thumbnails{path}", small, "image/jpeg") is None:
-        raise OSError("The bucket thumbnails is gone. Restart this program, which makes it.")
+        client.delete("thumbnails", key)
+    else:
+        client.put("thumbnails", key, small, content_type="image/jpeg")
 
 
 class Events(BaseHTTPRequestHandler):
@@ -97,7 +88,7 @@ class Events(BaseHTTPRequestHandler):
                 # Another bucket may use this webhook too.
                 if record["s3"]["bucket"]["name"] == "photos":
                     update_thumbnail(unquote_plus(record["s3"]["object"]["key"]))
-        except OSError as error:
+        except Failure as error:
             self.log_error("%s", error)
             self.send_error(500)
             return
@@ -115,6 +106,6 @@ if __name__ == "__main__":
             if request("GET", bucket) is None:
                 request("PUT", bucket, b'{"conflicts": "latest"}', "application/json")
     except OSError as error:
-        raise SystemExit(f"The webhook cannot start with the node {BUCKETS}: {error}") from None
+        raise SystemExit(f"The webhook cannot start with the node {NODE}: {error}") from None
     print(f"Waiting for events on port {server.server_port}.", flush=True)
     server.serve_forever()

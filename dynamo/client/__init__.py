@@ -1,1 +1,37 @@
-"""The tools of every verb: requests to nodes, the login, options, and the terminal."""
+"""The Python client (docs/CLIENT.md), and the parts that it shares with the command line.
+
+    library, results            `Client`, and what it returns and raises
+    node_client, node_list      HTTP requests, with retries and failover
+    download, upload, places    streaming, names and listings
+    login, failure              credentials and errors
+
+The other modules serve only the command line: its options, terminal and shell completion.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dynamo.client.failure import Failure
+    from dynamo.client.library import Client
+    from dynamo.client.results import Conflict, Entry, File, NotFound, PreconditionFailed, Sibling
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the library on first use, so that the command line starts without it."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        module = {"Client": "library", "Failure": "failure"}.get(name, "results")
+        return getattr(import_module(f"{__name__}.{module}"), name)
+
+
+__all__ = [
+    "Client",
+    "Conflict",
+    "Entry",
+    "Failure",
+    "File",
+    "NotFound",
+    "PreconditionFailed",
+    "Sibling",
+]

@@ -34,6 +34,9 @@ def complete_member(
 
 def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
     """Return the buckets, folders and files whose names begin with `incomplete`."""
+    if incomplete.startswith("s3://"):
+        found = complete_path(ctx, incomplete.removeprefix("s3://"))
+        return _items((f"s3://{item.value}" for item in found), incomplete)
     if "/" not in incomplete:
         buckets = _ask(ctx, "/v1/buckets", "buckets")
         return _items((f"{each['name']}/" for each in buckets), incomplete)

@@ -1,4 +1,4 @@
-"""The errors of the command line, each with its exit status."""
+"""The errors of the client and the command line, each with its exit status."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STATUSES = {400: WRONG_USE, 401: NOT_ALLOWED, 403: NOT_ALLOWED, 404: NOT_THERE, 
 
 
 class Failure(click.ClickException):
-    """The reason why a verb did not do what it was asked, in one sentence."""
+    """The reason why a request or a command has failed, in one sentence."""
 
     def __init__(
         self,
@@ -38,6 +38,11 @@ class Failure(click.ClickException):
         self.exit_code = exit_code  # type: ignore[misc]  # Click reads it from the instance.
         self.code = code
         self.document, self.ends_all = document, ends_all
+
+    @property
+    def is_temporary(self) -> bool:
+        """True if the cluster is unreachable or busy, so that a later attempt may succeed."""
+        return self.exit_code == TRY_LATER or self.code == "unreachable"
 
     def show(self, file: IO[Any] | None = None) -> None:
         if self.document:

@@ -23,11 +23,11 @@ from http.client import (
     IncompleteRead,
     RemoteDisconnected,
 )
-from ssl import SSLCertVerificationError, SSLError
+from ssl import SSLCertVerificationError, SSLEOFError, SSLError, SSLZeroReturnError
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from dynamo.client.failure import NOT_DONE, STATUSES, Failure
+from dynamo.client.failure import NOT_DONE, STATUSES, TRY_LATER, Failure
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.node_list import NodeList, short
 from dynamo.text.phrases import printable
@@ -75,6 +75,33 @@ class Timing(NamedTuple):
     sleep: Callable[[float], None]
     wall: Callable[[], float]
     """Returns the time since the epoch."""
+
+
+class Advice(NamedTuple):
+    """The remedies in error messages, which differ between the command line and a program."""
+
+    other_node: str
+    first_node: str
+    log_in: str
+    use_tls: str
+    trust: str
+
+
+COMMAND_ADVICE = Advice(
+    other_node="name another one with --node.",
+    first_node=" If this machine has no node yet, `dynamo init` makes one.",
+    log_in="Log in with `dynamo login`.",
+    use_tls="Use --node https://{node}.",
+    trust="run `dynamo login {node} --ca FILE`",
+)
+
+
+class Unreachable(Failure):
+    """No node has answered. `summary` says so without advice."""
+
+    def __init__(self, summary: str, advice: str = "") -> None:
+        super().__init__(f"{summary} {advice}".strip(), code="unreachable", ends_all=True)
+        self.summary = summary
 
 
 class NodeAnswer(NamedTuple):
@@ -137,6 +164,7 @@ class NodeClient:
         *,
         keep_errors: bool = False,
         answer_s: float = ANSWER_S,
+        advice: Advice = COMMAND_ADVICE,
     ) -> None:
         """`login` has the user's credentials.
 
@@ -146,6 +174,7 @@ class NodeClient:
         self.nodes = nodes
         self.timing = timing
         self._login = login
+        self._advice = advice
         self._keep_errors = keep_errors
         self._answer_s = answer_s
         self._connection: HTTPConnection | None = None
@@ -171,7 +200,7 @@ class NodeClient:
         `exchange`.
         """
         sent = dict(headers or {})
-        if method in ("PUT", "DELETE"):
+        if method in ("PUT", "DELETE") and "idempotency-key" not in map(str.lower, sent):
             sent["Idempotency-Key"] = secrets.token_hex(16)
         if body is not None:
             data = json.dumps(body, ensure_ascii=False).encode()
@@ -181,7 +210,7 @@ class NodeClient:
         answer = self.exchange(method, target, sent, read_all, blocks, repeat=repeat)
         if answer.status == 403 and _field(answer, "code") == "access_denied":
             answer = self._ask_again(answer, method, target, sent, blocks, repeat)
-        if answer.status >= 400 and answer.status not in accept:
+        if answer.status > 300 and answer.status not in (304, *accept):
             raise self.failure(answer)
         return answer
 
@@ -234,11 +263,14 @@ class NodeClient:
             try:
                 connection = self._connect()
                 sent = True
+                self._was_answered |= self.nodes.is_fixed
                 all_headers = {**self._credential(target), **headers}
                 response, complete = _send(connection, method, target, all_headers, blocks)
                 self._was_answered = True
-                if response.status == 503:
+                if response.status == 503 or (repeat and _is_gateway_error(response)):
                     self._wait_for_room(read_all(response), tries)
+                    if not complete:
+                        self.close()
                     continue
                 result = read(response)
                 if response.will_close or not complete:
@@ -246,8 +278,9 @@ class NodeClient:
                 return result
             except (OSError, HTTPException) as error:
                 self.close()
-                # A node that ends in the middle of an answer breaks TLS too.
-                if isinstance(error, SSLError) and not sent:
+                # A node that ends in the middle of a handshake or an answer breaks TLS too.
+                has_ended = sent or isinstance(error, SSLEOFError | SSLZeroReturnError)
+                if isinstance(error, SSLError) and not has_ended:
                     raise self._untrusted(error) from None
                 if sent and not repeat:
                     raise Failure(
@@ -272,9 +305,10 @@ class NodeClient:
         if code == "no_credentials" and not text:
             node = self.nodes.current
             if self._login.has_credentials and not self._login.credentials(node, "/"):
-                detail += f" Yours is only sent over TLS. Use --node https://{short(node)}."
+                advice = self._advice.use_tls.format(node=short(node))
+                detail += f" Yours is only sent over TLS. {advice}"
             else:
-                detail += " Log in with `dynamo login`."
+                detail += f" {self._advice.log_in}"
         status = STATUSES.get(answer.status, NOT_DONE)
         if code == "digest_mismatch":
             status = NOT_DONE
@@ -378,9 +412,9 @@ class NodeClient:
             )
         else:
             text = (
-                f"The certificate of {where} is not trusted. If the node made it by itself, run "
-                f"`dynamo login {where} --ca FILE` with the file secrets/ca.pem from its data "
-                "directory."
+                f"The certificate of {where} is not trusted. If the node made it by itself, "
+                f"{self._advice.trust.format(node=where)} with the file secrets/ca.pem from its "
+                f"data directory. OpenSSL reports {error.reason}."
             )
         return Failure(text, ends_all=True)
 
@@ -404,17 +438,20 @@ class NodeClient:
 
     def _wait_for_room(self, answer: NodeAnswer, tries: _Tries) -> None:
         """Wait after an answer 503. Raise `Failure` if it was the last try."""
-        tries.busy += 1
         refused = self.failure(answer)
         others = self.nodes.others({*tries.silent, self.nodes.current})
-        if refused.code == "not_ready" and others:
+        if others and (refused.code == "not_ready" or self.nodes.is_fixed):
             tries.silent.add(self.nodes.current)
             self.nodes.turn_to(others[0], "is not ready")
             return
+        tries.busy += 1
         after = answer.headers.get("Retry-After") or ""
         seconds = float(after) if after.isdecimal() else 0.0
         if tries.busy >= TRIES_MAX or not tries.wait(tries.busy, seconds):
+            refused.exit_code = TRY_LATER  # type: ignore[misc]
             raise refused
+        if self.nodes.is_fixed:
+            tries.silent.clear()
 
     def _try_another(self, tries: _Tries, error: Exception) -> None:
         """Turn to the next node. Raise `Failure` if none is left."""
@@ -429,11 +466,10 @@ class NodeClient:
             start = "Start it" if len(tries.silent) == 1 else "Start one of them"
             if isinstance(error, socket.gaierror) or type(error) is BadStatusLine:
                 start = "Check the address"
-            hint = " If this machine has no node yet, `dynamo init` makes one."
-            raise Failure(
-                f"No node answers at {asked} ({_why(error)}). {start}, or name another one with "
-                f"--node.{hint if self.nodes.has_never_answered else ''}",
-                ends_all=True,
+            hint = self._advice.first_node if self.nodes.has_never_answered else ""
+            raise Unreachable(
+                f"No node answers at {asked} ({_why(error)}).",
+                f"{start}, or {self._advice.other_node}{hint}",
             ) from None
         tries.silent.clear()
 
@@ -483,6 +519,11 @@ def _send(
         # A node that refuses a body may close the connection after its answer.
         return connection.getresponse(), False
     return connection.getresponse(), True
+
+
+def _is_gateway_error(response: HTTPResponse) -> bool:
+    """Return True if a load balancer has lost its node. The errors of a node itself are JSON."""
+    return response.status in (502, 504) and "json" not in response.headers.get_content_type()
 
 
 def _has_answered(sock: socket.socket) -> bool:

@@ -71,6 +71,16 @@ class NodeList:
         self.is_quiet = False
         """True if the user does not care which node is asked."""
 
+        self.is_fixed = False
+        """True if the user has listed all addresses, and any of them may serve any request."""
+
+    @classmethod
+    def fixed(cls, urls: list[str]) -> NodeList:
+        """Return a list of exactly these nodes, which prints nothing on failover."""
+        nodes = cls(urls[0], None)
+        nodes._urls, nodes.is_quiet, nodes.is_fixed = urls, True, True
+        return nodes
+
     @property
     def has_never_answered(self) -> bool:
         """True if the user has used no node at this address of this machine before."""

@@ -12,6 +12,8 @@ from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
 from dynamo.text.phrases import printable
 
 PAGE = 1000
+SCHEME = "s3://"
+"""Any path in the store may begin with this, as in other S3 tools."""
 
 
 class StoredPath(NamedTuple):
@@ -41,7 +43,7 @@ class StoredPath(NamedTuple):
 
 def read_path(text: str) -> StoredPath:
     """Return the place that the user names as BUCKET, BUCKET/ or BUCKET/KEY."""
-    bucket, _, key = text.partition("/")
+    bucket, _, key = text.removeprefix(SCHEME).partition("/")
     if not bucket:
         raise Failure(
             f"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", WRONG_USE
@@ -95,6 +97,11 @@ def is_file(client: NodeClient, place: StoredPath) -> bool:
     return answer.status != 404
 
 
+def has_siblings(client: NodeClient, place: StoredPath) -> bool:
+    """Return True if a file has several siblings, as far as the user may read it."""
+    return client.ask("HEAD", place.url, accept=(400, 401, 403, 404)).status == 300
+
+
 def has_files(client: NodeClient, folder: StoredPath) -> bool:
     """Return True if there is at least one file in a folder."""
     query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
@@ -112,12 +119,23 @@ class StoredPathType(click.ParamType):  # type: ignore[type-arg]
 
     name = "path"
 
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        # The scheme alone stays, so that `s3://$UNSET` does not mean "all buckets".
+        return value.removeprefix(SCHEME) or value
+
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[click.shell_completion.CompletionItem[str]]:
         from dynamo.client.completion import complete_path
 
         return complete_path(ctx, incomplete)
+
+
+class BucketType(StoredPathType):
+    """The type of arguments that name a bucket."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return value.removeprefix(SCHEME).removesuffix("/") or value
 
 
 class AnyPathType(click.ParamType):  # type: ignore[type-arg]
@@ -134,4 +152,5 @@ class AnyPathType(click.ParamType):  # type: ignore[type-arg]
 
 
 STORED_PATH = StoredPathType()
+BUCKET_NAME = BucketType()
 ANY_PATH = AnyPathType()

@@ -18,6 +18,7 @@ from dynamo.client.node_client import ANSWER_S, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import NodeList, node_url
 
 DEFAULT_NODE = "127.0.0.1:8001"
+REAL_TIME = Timing(time.monotonic, time.sleep, time.time)
 
 
 class Session:
@@ -30,7 +31,7 @@ class Session:
         self.as_json = False
         """True if the answers of the node are to be printed unchanged."""
 
-        self.timing = timing or Timing(time.monotonic, time.sleep, time.time)
+        self.timing = timing or REAL_TIME
 
     @cached_property
     def login(self) -> Login:

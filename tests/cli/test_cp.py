@@ -11,8 +11,8 @@ from threading import Thread
 import pytest
 from blake3 import blake3
 
-from dynamo.cli.copying.upload import KEPT_BYTES
 from dynamo.cli.verbs.cp import FAILURES_MAX
+from dynamo.client.upload import KEPT_BYTES
 from tests.support.scripted_node import (
     FakeTime,
     Reply,
@@ -230,7 +230,7 @@ def test_the_versions_of_a_file_are_listed(store: ScriptedNode) -> None:
     store.prepare(CAT, Reply(300, {"versions": versions, "context": "x"}))
     result = run_command("cp", "photos/cat.jpg", ".", url=store.url)
     assert result.exit_code == 1
-    assert "photos/cat.jpg has 2 versions" in result.stderr
+    assert "photos/cat.jpg has 2 siblings" in result.stderr
     assert "\n  n1.5  from n1, today 07:30, 3.4 MB\n" in result.stderr
 
 

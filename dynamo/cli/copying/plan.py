@@ -11,9 +11,17 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.places import StoredPath, files_in, find_file, has_files, not_there, read_path
+from dynamo.client.places import (
+    StoredPath,
+    files_in,
+    find_file,
+    has_files,
+    has_siblings,
+    not_there,
+    read_path,
+)
 from dynamo.text.phrases import printable
 
 Place = StoredPath | str
@@ -109,6 +117,31 @@ class CopyPlan:
                 yield from self._stored_items(client or self._client, source.as_folder(), name)
             else:
                 yield CopyItem(source, self._named(name), None)
+
+    def targets_with_siblings(self) -> list[StoredPath]:
+        """Return the stored files with several siblings that the copy would overwrite."""
+        found: list[StoredPath] = []
+        nearby: set[StoredPath] = set()
+        for source, is_folder in zip(self._sources, self._folders, strict=True):
+            target = self._named(_own_name(source) if self._into else "")
+            if isinstance(target, str):
+                return []
+            if is_folder:
+                nearby.update(self._siblings_in(target.as_folder()))
+            elif has_siblings(self._client, target):
+                found.append(target)
+        if nearby:
+            found += sorted(nearby.intersection(item.target for item in self.items()))
+        return found
+
+    def _siblings_in(self, folder: StoredPath) -> Iterator[StoredPath]:
+        try:
+            for entry in files_in(self._client, folder):
+                if entry.get("versions", 1) > 1:
+                    yield StoredPath(folder.bucket, entry["key"])
+        except Failure as failure:
+            if failure.exit_code != NOT_ALLOWED:  # A key may be allowed only to upload.
+                raise
 
     def _local_items(self, source: str, name: str, is_folder: bool) -> Iterator[CopyItem]:
         if not is_folder:

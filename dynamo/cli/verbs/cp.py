@@ -11,17 +11,17 @@ from threading import Lock, Thread
 
 import click
 
-from dynamo.cli.copying.download import Download, FileReplaced
 from dynamo.cli.copying.local_target import Sink, StreamSink, TargetFolder
 from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_place
-from dynamo.cli.copying.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
+from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.places import ANY_PATH, StoredPath, has_files
-from dynamo.client.session import Session, with_cluster
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
-from dynamo.text.phrases import printable, size, spoken_count
+from dynamo.client.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
+from dynamo.text.phrases import names, printable, size, spoken_count
 
 FILES_AT_ONCE = 4
 FAILURES_MAX = 100
@@ -32,10 +32,16 @@ FAILURES_MAX = 100
 @click.argument("sources", nargs=-1, required=True, type=ANY_PATH, metavar="SOURCE...")
 @click.argument("target", type=ANY_PATH)
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Also copy folders.")
-@click.option("--version", metavar="ID", help="The version to copy, if a file has several.")
+@click.option("--version", metavar="ID", help="The sibling or old version to copy.")
+@with_yes
 @with_cluster
 def command(
-    session: Session, sources: tuple[str, ...], target: str, deep: bool, version: str | None
+    session: Session,
+    sources: tuple[str, ...],
+    target: str,
+    deep: bool,
+    version: str | None,
+    yes: bool,
 ) -> None:
     """Copy files into the store, out of it, or within it.
 
@@ -48,10 +54,10 @@ def command(
     BUCKET/KEY is a place in the store. Names without a slash, or with ./ or / in front, are on this
     machine. If TARGET ends in a slash, the copies keep their names in that folder. Otherwise TARGET
     is the name of the copy. To copy files into an existing folder on this machine, you can leave
-    out the slash.
+    out the slash. The command asks before it overwrites a file that has siblings.
     """
     try:
-        _copy_all(session, sources, target, deep, version)
+        _copy_all(session, sources, target, deep, version, yes)
     except Failure as failure:
         if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
             # The name had no slash at its end, so the plan took it for that of a file.
@@ -67,10 +73,22 @@ def command(
 
 
 def _copy_all(
-    session: Session, sources: tuple[str, ...], target: str, deep: bool, version: str | None
+    session: Session,
+    sources: tuple[str, ...],
+    target: str,
+    deep: bool,
+    version: str | None,
+    yes: bool,
 ) -> None:
     client = session.client()
     plan = CopyPlan(client, [read_place(text) for text in sources], read_place(target), deep=deep)
+    # A script that copies one sibling onto its own file has chosen to discard the others.
+    is_choice = version and [*map(read_place, sources)] == [read_place(target)]
+    is_agreed = yes or (is_choice and not sys.stdin.isatty())
+    if not is_agreed and (found := plan.targets_with_siblings()):
+        confirm(
+            f"Overwrite all siblings (concurrent versions) of {names([*map(str, found)])}?", yes
+        )
     stream = _stream(plan, target)
     quiet = target == "-" and sys.stdout.isatty()
     into = TargetFolder(plan.folder) if plan.folder and stream is None else None
@@ -174,19 +192,19 @@ class _Copy:
 
     def _download(self, source: StoredPath, name: str, client: NodeClient, count: Count) -> None:
         if self._stream is not None:
-            _receive(source, self._stream, client, self._version, count)
+            receive(source, self._stream, client, self._version, count)
             self._stream.finish()
             return
         assert self._folder is not None, "a file needs a folder"
         draft, complete = self._folder.begin(name), False
         try:
-            _receive(source, draft, client, self._version, count)
+            receive(source, draft, client, self._version, count)
             complete = True
         finally:
             self._folder.end(draft, complete=complete)
 
 
-def _receive(
+def receive(
     source: StoredPath, sink: Sink, client: NodeClient, version: str | None, count: Count
 ) -> None:
     """Write a stored file into a sink. Begin anew if the file changes on the way."""

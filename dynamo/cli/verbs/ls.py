@@ -7,7 +7,15 @@ from typing import Any
 import click
 
 from dynamo.cli.verbs.bucket import print_buckets
-from dynamo.client.places import STORED_PATH, StoredPath, find_file, not_there, pages, read_path
+from dynamo.client.places import (
+    SCHEME,
+    STORED_PATH,
+    StoredPath,
+    find_file,
+    not_there,
+    pages,
+    read_path,
+)
 from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import moment, printable, size, spoken_count
 
@@ -21,7 +29,7 @@ def command(session: Session, place: str | None, deep: bool) -> None:
 
     With --json, each 1,000 files are a document on a line of its own.
     """
-    if place is None:
+    if place is None or place == SCHEME:
         print_buckets(session)
         return
     wanted, client, found = read_path(place), session.client(), False
@@ -58,5 +66,5 @@ def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
             else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
         )
         versions = entry and entry.get("versions")
-        note = f"  ({spoken_count(versions, 'version')})" if versions and versions > 1 else ""
+        note = f"  ({spoken_count(versions, 'sibling')})" if versions and versions > 1 else ""
         click.echo(f"{about:29}  {printable(key[start:])}{note}")

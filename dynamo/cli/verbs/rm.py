@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from itertools import islice
 from threading import Lock
@@ -16,6 +17,7 @@ from dynamo.client.places import (
     StoredPath,
     files_in,
     has_files,
+    has_siblings,
     is_file,
     not_there,
     read_path,
@@ -33,10 +35,16 @@ COUNTED_MAX = 10_000
 @click.command()
 @click.argument("places", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders, too.")
+@click.option("--dry-run", is_flag=True, help="List the files, and delete nothing.")
 @with_yes
 @with_cluster
-def command(session: Session, places: tuple[str, ...], deep: bool, yes: bool) -> None:
-    """Delete files."""
+def command(
+    session: Session, places: tuple[str, ...], deep: bool, dry_run: bool, yes: bool
+) -> None:
+    """Delete files.
+
+    The command asks before it deletes a folder, or a file that has siblings.
+    """
     client = session.client()
     wanted = [read_path(text) for text in places]
     folders = []
@@ -53,13 +61,35 @@ def command(session: Session, places: tuple[str, ...], deep: bool, yes: bool) ->
             if has_files(client, place.as_folder()):
                 raise _folder_refused(place)
             raise not_there(place)
+    if dry_run:
+        _print_files(session, client, folders)
+        return
     # All questions come first, so that a "no" leaves everything as it was.
+    for place in folders:
+        if not (yes or place.is_folder) and has_siblings(client, place):
+            confirm(f"Delete all siblings (concurrent versions) of {place}?", yes)
     agreed = {place: _agree_on(client, place, yes) for place in folders if place.is_folder}
     for place in folders:
         if place.is_folder:
             _remove_folder(session, client, place, agreed[place])
         else:
             _remove(client, place)
+
+
+def _print_files(session: Session, client: NodeClient, places: list[StoredPath]) -> None:
+    """Print each file that would be deleted, once."""
+    count = 0
+    for place in dict.fromkeys(places):
+        if place.is_folder and place.key and not has_files(client, place):
+            raise not_there(place)
+        outer = (p for p in places if p.is_folder and p != place and p.bucket == place.bucket)
+        if any(place.key.startswith(folder.key) for folder in outer):
+            continue
+        for entry in files_in(client, place) if place.is_folder else [{"key": place.key}]:
+            file = StoredPath(place.bucket, entry["key"])
+            click.echo(json.dumps(file._asdict()) if session.as_json else str(file))
+            count += 1
+    click.echo(f"Would delete {spoken_count(count, 'file')}. Nothing was changed.", err=True)
 
 
 def _folder_refused(place: StoredPath) -> Failure:
@@ -81,6 +111,8 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     more = "more than " if len(files) == COUNTED_MAX else ""
     if files and not yes:
         what = f"{more}{spoken_count(len(files), 'file')} in {folder}{_name_copies(client, folder)}"
+        if conflicts := sum(entry.get("versions", 1) > 1 for entry in files):
+            what += f", including {spoken_count(conflicts, 'file')} with siblings"
         confirm(f"Delete {what}?", yes)
     return None if more else files
 

@@ -31,12 +31,15 @@ class FileReplaced(Exception):
 class Download:
     """A stored file as an iterable of its bytes. It can be read once."""
 
-    def __init__(self, client: NodeClient, place: StoredPath, version: str | None) -> None:
+    def __init__(
+        self, client: NodeClient, place: StoredPath, version: str | None, option: str = "--version"
+    ) -> None:
         """Begin to read a file. `version` names one of several concurrent versions.
 
-        Raise `Failure` if there is no such file, or if it has several versions and none is named.
+        Raise `Failure` if there is no such file, or if it has several siblings and none is named.
+        That error tells the user to choose one with `option`.
         """
-        self._client, self._place = client, place
+        self._client, self._place, self._option = client, place, option
         self._target = place.url + (f"?version={quote(version)}" if version else "")
         self._response = self._open({})
         self.headers: HTTPMessage = self._response.headers
@@ -84,7 +87,9 @@ class Download:
             return response
         answer = read_all(response)
         if answer.status == 300:
-            raise self._client.failure(answer, self._siblings(answer.json()["versions"]))
+            failure = self._client.failure(answer, self._siblings(answer.json()["versions"]))
+            failure.code = "siblings"
+            raise failure
         raise self._client.failure(answer)
 
     def _siblings(self, versions: list[dict[str, Any]]) -> str:
@@ -95,6 +100,6 @@ class Download:
             for each in versions
         ]
         return (
-            f"{self._place} has {spoken_count(len(versions), 'version')}, because clients wrote "
-            "it at the same time. Choose one with --version:\n" + "\n".join(lines)
+            f"{self._place} has {spoken_count(len(versions), 'sibling')}, because clients wrote "
+            f"it at the same time. Choose one with {self._option}:\n" + "\n".join(lines)
         )

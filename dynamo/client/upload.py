@@ -6,13 +6,13 @@ import hashlib
 import os
 import re
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from mimetypes import MimeTypes
 from typing import BinaryIO
 
 from blake3 import blake3
 
-from dynamo.cli.copying.download import BLOCK, Download, FileReplaced
+from dynamo.client.download import BLOCK, Download, FileReplaced
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.places import StoredPath
@@ -40,22 +40,45 @@ def upload(client: NodeClient, path: str, place: StoredPath, count: Count) -> No
         with open(path, "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 return upload_stream(client, file, place, count)
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
-            length = file.tell()
-            return _put(client, place, lambda: _blocks(file, length, count), digest, length, path)
+            return upload_file(client, file, place, count, _guess_type(path))
     except OSError as error:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
 
 
+def upload_file(
+    client: NodeClient, file: BinaryIO, place: StoredPath, count: Count, headers: Mapping[str, str]
+) -> NodeAnswer:
+    """Store the rest of an open file. If it can seek, a failed upload is repeated."""
+    if not (hasattr(file, "seekable") and file.seekable()):
+        return upload_stream(client, file, place, count, headers)
+    start, digest = file.tell(), hashlib.sha256()
+    while block := _read(file, BLOCK):
+        digest.update(block)
+    length = file.tell() - start
+    return _put(
+        client,
+        place,
+        lambda: _blocks(file, start, length, count),
+        digest.hexdigest(),
+        length,
+        headers,
+    )
+
+
 def upload_stream(
-    client: NodeClient, stream: BinaryIO, place: StoredPath, count: Count
+    client: NodeClient,
+    stream: BinaryIO,
+    place: StoredPath,
+    count: Count,
+    headers: Mapping[str, str] | None = None,
 ) -> NodeAnswer:
     """Store what comes from a stream, and return the node's answer."""
+    headers = _guess_type(place.key) if headers is None else headers
     start = _read(stream, KEPT_BYTES)
     if len(start) < KEPT_BYTES:
         digest = hashlib.sha256(start).hexdigest()
         count(len(start))
-        return _put(client, place, lambda: (start,), digest, len(start), "")
+        return _put(client, place, lambda: (start,), digest, len(start), headers)
     seen, unsent = blake3(), [start]
 
     def blocks() -> Iterator[bytes]:
@@ -69,7 +92,7 @@ def upload_stream(
             yield block
             block = _read(stream, BLOCK)
 
-    answer = client.ask("PUT", place.url, blocks=blocks)
+    answer = client.ask("PUT", place.url, blocks=blocks, headers=headers)
     _compare(answer, seen.hexdigest())
     return answer
 
@@ -118,12 +141,9 @@ def _put(
     blocks: Callable[[], Iterator[bytes] | tuple[bytes, ...]],
     digest: str,
     length: int,
-    name: str,
+    headers: Mapping[str, str],
 ) -> NodeAnswer:
-    headers = {"Content-Length": str(length), "X-Dynamo-SHA256": digest}
-    kind, packed = _types.guess_type(name or place.key)
-    if kind and not packed:
-        headers["Content-Type"] = kind
+    headers = {**headers, "Content-Length": str(length), "X-Dynamo-SHA256": digest}
     try:
         return client.ask("PUT", place.url, blocks=blocks, headers=headers)
     except Failure as failure:
@@ -132,9 +152,14 @@ def _put(
         raise
 
 
-def _blocks(file: BinaryIO, length: int, count: Count) -> Iterator[bytes]:
-    """Yield the first `length` bytes of a file."""
-    file.seek(0)
+def _guess_type(name: str) -> dict[str, str]:
+    kind, packed = _types.guess_type(name)
+    return {"Content-Type": kind} if kind and not packed else {}
+
+
+def _blocks(file: BinaryIO, start: int, length: int, count: Count) -> Iterator[bytes]:
+    """Yield `length` bytes of a file, from the offset `start`."""
+    file.seek(start)
     sent = 0
     while sent < length:
         block = _read(file, min(BLOCK, length - sent))
@@ -148,7 +173,12 @@ def _blocks(file: BinaryIO, length: int, count: Count) -> Iterator[bytes]:
 def _read(file: BinaryIO, most: int) -> bytes:
     """Return the next bytes. An `OSError` would be taken for one of the connection."""
     try:
-        return file.read(most)
+        blocks = []
+        # An unbuffered stream may return fewer bytes although more follow.
+        while most and (block := file.read(most)) != b"":
+            blocks.append(block)
+            most -= len(block)
+        return b"".join(blocks)
     except OSError as error:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
 

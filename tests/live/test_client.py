@@ -1,0 +1,79 @@
+"""Concurrent writers lose no item of a shopping cart, on real nodes."""
+
+from __future__ import annotations
+
+import runpy
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Semaphore
+
+import pytest
+import pytest_twisted
+from twisted.internet.threads import deferToThread
+
+from dynamo.client import Client
+from tests.support.processes import ROOT, Cluster
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+PATIENCE_S = 300
+
+
+def merge(siblings: list[bytes]) -> bytes:
+    return b" ".join(set(b" ".join(siblings).split()))
+
+
+@pytest_twisted.ensureDeferred
+async def test_eight_writers_add_400_items_while_nodes_are_killed(tmp_path: Path) -> None:
+    cluster, finished = Cluster(tmp_path), Semaphore(0)
+    client = Client([node.url for node in cluster.nodes.values()])
+    items, writers = [b"item%03d" % number for number in range(400)], ThreadPoolExecutor(8)
+
+    def add(item: bytes) -> None:
+        try:
+            client.update("carts", "alice", lambda old: (old or b"") + b" " + item, merge)
+        finally:
+            finished.release()
+
+    def wait_for_updates(count: int) -> None:
+        assert all(finished.acquire(timeout=PATIENCE_S) for _ in range(count))
+
+    try:
+        await cluster.start()
+        await cluster.steady()
+        await deferToThread(client.create_bucket, "carts")
+        # The kills follow the writers' progress, so they interrupt updates on any machine.
+        for number, name in enumerate(("n1", "n2", "n3", "n1")):
+            updates = writers.map(add, items[number::4])
+            await deferToThread(wait_for_updates, 25)
+            cluster[name].kill()
+            await deferToThread(wait_for_updates, 25)
+            cluster[name].start()
+            await deferToThread(wait_for_updates, 50)
+            await deferToThread(list, updates)
+            await cluster.together()
+            await cluster.no_hints()
+        cart = await deferToThread(client.get, "carts", "alice")
+        assert sorted(merge([each.data for each in cart.siblings]).split()) == items
+        assert cluster.tracebacks() == ""
+    finally:
+        await deferToThread(writers.shutdown, cancel_futures=True)
+        client.close()
+        await cluster.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_example_cart_has_only_the_items_of_its_four_writers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, items = Cluster(tmp_path, ["n1"], seeds=[]), {f"item{n}" for n in range(60)}
+    monkeypatch.setenv("NODE", cluster["n1"].url)
+    cart = runpy.run_path(str(ROOT / "examples/shopping_cart.py"))
+    try:
+        await cluster.start()
+        assert (await deferToThread(cart["request"], "PUT", cart["BUCKET"]))[0] == 201
+        with cart["client"], ThreadPoolExecutor(4) as writers:
+            await deferToThread(list, writers.map(cart["add"], items))
+            assert (await deferToThread(cart["read_cart"]))[0] == items
+    finally:
+        await cluster.close()
