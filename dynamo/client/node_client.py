@@ -99,8 +99,8 @@ COMMAND_ADVICE = Advice(
 class Unreachable(Failure):
     """No node has answered. `summary` says so without advice."""
 
-    def __init__(self, summary: str, advice: str = "") -> None:
-        super().__init__(f"{summary} {advice}".strip(), code="unreachable", ends_all=True)
+    def __init__(self, summary: str, advice: str) -> None:
+        super().__init__(f"{summary} {advice}", code="unreachable", ends_all=True)
         self.summary = summary
 
 

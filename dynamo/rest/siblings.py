@@ -46,6 +46,8 @@ class Sibling(msgspec.Struct):
     """One of the concurrent versions of a file."""
 
     id: str
+    """Get its content under /v1 with `?version=`."""
+
     node: str
     modified: Moment
     size: int
@@ -53,14 +55,17 @@ class Sibling(msgspec.Struct):
     clock: dict[str, int]
     """The node that has named the version, and its counter."""
 
+
+class LinkedSibling(Sibling):
+    """A sibling with its URL."""
+
     url: str
     """The path of its content. It returns 404 once a write has replaced this sibling."""
 
 
-def list_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[Sibling]:
+def list_siblings(versions: tuple[Version, ...]) -> list[Sibling]:
     """Describe the siblings of a file."""
     names = short_names(version.actor for version in versions)
-    path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}"
     return [
         Sibling(
             id=version.id,
@@ -69,9 +74,17 @@ def list_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[
             size=version.size,
             etag=version.etag,
             clock={names[version.actor]: version.counter},
-            url=f"{path}?version={quote(version.id, safe='')}",
         )
         for version in versions
+    ]
+
+
+def link_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[LinkedSibling]:
+    """Describe the siblings of a file, each with its URL."""
+    path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}?version="
+    return [
+        LinkedSibling(**msgspec.structs.asdict(each), url=path + quote(each.id, safe=""))
+        for each in list_siblings(versions)
     ]
 
 

@@ -1,1 +1,1 @@
-"""Tests of the command `dynamo`, against a small server that answers like a node."""
+"""Tests of the Python client."""

@@ -34,7 +34,7 @@ from dynamo.rest.forms.fields import (
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
-from dynamo.rest.siblings import Sibling, list_siblings
+from dynamo.rest.siblings import LinkedSibling, link_siblings
 
 _OPTIONS = RequestOptions()
 _NAMES = frozenset(("name", "bucket"))
@@ -80,7 +80,7 @@ class _FoundFile(Success):
     vector_clocks: dict[str, dict[str, int]]
     """The vector clock of the file on each node that had answered by then."""
 
-    siblings: list[Sibling] | msgspec.UnsetType = msgspec.UNSET
+    siblings: list[LinkedSibling] | msgspec.UnsetType = msgspec.UNSET
     """All concurrent versions, newest first, if there are several. `context` covers them all, so
     merge their contents before an update."""
 
@@ -174,7 +174,7 @@ class FileForms:
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             context=context_token(self.coordinator, found),
             vector_clocks=_vector_clocks(found.clocks),
-            siblings=list_siblings(bucket, key, live) if len(live) > 1 else msgspec.UNSET,
+            siblings=link_siblings(bucket, key, live) if len(live) > 1 else msgspec.UNSET,
         )
         return answer(content)
 

@@ -216,7 +216,7 @@ class FilesApi:
             return None
         else:
             context = context_token(self.coordinator, found)
-            return json_answer(_Siblings(list_siblings(name, path, live), context), 300, headers)
+            return json_answer(_Siblings(list_siblings(live), context), 300, headers)
         rights_of(request).require_stored(name, path, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
         kind = version.content_type or UNTYPED
