@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 import sys
 
-from dynamo.client import Client, Failure, PreconditionFailed
+from dynamo.client import Client, ConditionFailed, Failure
 
 NODE = os.environ.get("NODE", "http://localhost:8001")
 client = Client(NODE)
@@ -47,7 +47,7 @@ def append(log: list[str], entry: str) -> None:
         # The client retries with an idempotency key, so a lost response appends nothing twice.
         try:
             client.put("commits", f"{len(log):020}", entry.encode(), if_absent=True)
-        except PreconditionFailed:
+        except ConditionFailed:
             continue
         log.append(entry)
         return

@@ -14,7 +14,14 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dynamo.client.failure import Failure
     from dynamo.client.library import Client
-    from dynamo.client.results import Conflict, Entry, File, NotFound, PreconditionFailed, Sibling
+    from dynamo.client.results import (
+        ConditionFailed,
+        Conflict,
+        FetchedFile,
+        FetchedSibling,
+        FileInfo,
+        NotFound,
+    )
 else:
 
     def __getattr__(name: str) -> object:
@@ -27,11 +34,11 @@ else:
 
 __all__ = [
     "Client",
+    "ConditionFailed",
     "Conflict",
-    "Entry",
     "Failure",
-    "File",
+    "FetchedFile",
+    "FetchedSibling",
+    "FileInfo",
     "NotFound",
-    "PreconditionFailed",
-    "Sibling",
 ]

@@ -19,11 +19,11 @@ from dynamo.client.node_client import ANSWER_S, Advice, NodeAnswer, NodeClient, 
 from dynamo.client.node_list import NodeList, node_url
 from dynamo.client.places import StoredPath, files_in
 from dynamo.client.results import (
+    ConditionFailed,
     Conflict,
-    Entry,
-    File,
+    FetchedFile,
+    FileInfo,
     NotFound,
-    PreconditionFailed,
     parse_multipart,
     parse_sibling,
 )
@@ -45,7 +45,7 @@ _ADVICE = Advice(
 )
 _ERRORS: dict[str, type[Failure]] = {
     **dict.fromkeys(("no_such_bucket", "no_such_file", "no_such_version"), NotFound),
-    "precondition_failed": PreconditionFailed,
+    "precondition_failed": ConditionFailed,
     "siblings": Conflict,
 }
 
@@ -116,14 +116,14 @@ class Client:
         with _accept_replaced(), suppress(NotFound):
             self.request("DELETE", _bucket_path(bucket))
 
-    def list(self, bucket: str, prefix: str = "") -> Iterator[Entry]:
+    def list(self, bucket: str, prefix: str = "") -> Iterator[FileInfo]:
         """Yield the files whose keys begin with `prefix`, in order. Pages are fetched as needed."""
         with self._connection() as node:
             for each in files_in(node, StoredPath(_required(bucket, "bucket"), prefix)):
                 modified, count = datetime.fromisoformat(each["modified"]), each.get("versions", 1)
-                yield Entry(each["key"], each["size"], each["etag"], modified, count)
+                yield FileInfo(each["key"], each["size"], each["etag"], modified, count)
 
-    def get(self, bucket: str, key: str) -> File:
+    def get(self, bucket: str, key: str) -> FetchedFile:
         """Read a file with all its siblings into memory. Raise `NotFound` if it does not exist."""
         with self._connection() as node:
             for _ in range(RACES_MAX):
@@ -156,7 +156,7 @@ class Client:
         """Store bytes, or stream the rest of a binary file object.
 
         With the `context` of a read, this replaces only what that read returned. `if_match` (an
-        ETag) and `if_absent` are conditions, which raise `PreconditionFailed`.
+        ETag) and `if_absent` are conditions, which raise `ConditionFailed`.
         """
         source = BytesIO(data) if isinstance(data, bytes | bytearray | memoryview) else data
         if isinstance(source, TextIOBase) or not hasattr(source, "read"):
@@ -270,7 +270,7 @@ class Client:
         return NodeClient(nodes, self._timing, self._login, answer_s=self._timeout, advice=_ADVICE)
 
 
-def _read(node: NodeClient, url: str) -> File | None:
+def _read(node: NodeClient, url: str) -> FetchedFile | None:
     """Return a file with all its siblings, or None if one was replaced during the read."""
     answer = _get(node, url)
     context = answer.headers.get("X-Dynamo-Context", "")
@@ -280,14 +280,14 @@ def _read(node: NodeClient, url: str) -> File | None:
         missing.context = context
         raise missing if failure.code in _ERRORS else failure
     if answer.status == 200:
-        return File((parse_sibling(answer.headers, answer.body),), context)
+        return FetchedFile((parse_sibling(answer.headers, answer.body),), context)
     if boundary := answer.headers.get_boundary():
-        return File(parse_multipart(answer.body, boundary), context)
+        return FetchedFile(parse_multipart(answer.body, boundary), context)
     # Nodes before release 0.5.0 only list the siblings.
     parts = [_get(node, f"{url}?version={quoted(v['id'])}") for v in answer.json()["versions"]]
     if any(part.status != 200 for part in parts):
         return None
-    return File(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
+    return FetchedFile(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
 
 
 def _get(node: NodeClient, url: str) -> NodeAnswer:

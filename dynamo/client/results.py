@@ -21,13 +21,13 @@ class Conflict(Failure):
     """The file has several siblings, and the caller expected one."""
 
 
-class PreconditionFailed(Failure):
+class ConditionFailed(Failure):
     """The condition of a write did not hold. Nothing was changed."""
 
 
 @dataclass(frozen=True)
-class Sibling:
-    """One of the concurrent versions of a file."""
+class FetchedSibling:
+    """A concurrent version of a file, with its content."""
 
     data: bytes
     version: str
@@ -36,10 +36,10 @@ class Sibling:
 
 
 @dataclass(frozen=True)
-class File:
+class FetchedFile:
     """The result of a read."""
 
-    siblings: tuple[Sibling, ...]
+    siblings: tuple[FetchedSibling, ...]
     """Newest first. There are several only after concurrent writes."""
 
     context: str
@@ -55,7 +55,7 @@ class File:
         """The value for `if_match`. Raises `Conflict` if there are several siblings."""
         return self._only().etag
 
-    def _only(self) -> Sibling:
+    def _only(self) -> FetchedSibling:
         if len(self.siblings) > 1:
             advice = "Read them from `siblings`, or give `update` a merge function."
             raise Conflict(f"The file has {len(self.siblings)} siblings. {advice}", code="siblings")
@@ -63,7 +63,7 @@ class File:
 
 
 @dataclass(frozen=True)
-class Entry:
+class FileInfo:
     """A file in a listing, described by its newest sibling."""
 
     key: str
@@ -73,13 +73,13 @@ class Entry:
     sibling_count: int
 
 
-def parse_sibling(headers: Message, data: bytes) -> Sibling:
+def parse_sibling(headers: Message, data: bytes) -> FetchedSibling:
     """Return the sibling in a response, or in one part of a multipart response."""
     version, etag = headers.get("X-Dynamo-Version", ""), headers.get("ETag", "")
-    return Sibling(data, version, etag.strip('"'), headers.get("Content-Type", ""))
+    return FetchedSibling(data, version, etag.strip('"'), headers.get("Content-Type", ""))
 
 
-def parse_multipart(body: bytes, boundary: str) -> tuple[Sibling, ...]:
+def parse_multipart(body: bytes, boundary: str) -> tuple[FetchedSibling, ...]:
     """Return the siblings in a multipart/mixed body. Raise `Failure` if it is incomplete."""
     *parts, end = (b"\r\n" + body).split(b"\r\n--" + boundary.encode())
     if len(parts) < 2 or not end.startswith(b"--"):

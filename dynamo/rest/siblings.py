@@ -42,8 +42,8 @@ _BUFFER_BYTES = 64 * 1024
 """Small parts are sent together. An error before the first write still gets a proper status."""
 
 
-class Sibling(msgspec.Struct):
-    """One of the concurrent versions of a file."""
+class SiblingInfo(msgspec.Struct):
+    """A concurrent version of a file."""
 
     id: str
     """Get its content under /v1 with `?version=`."""
@@ -56,18 +56,18 @@ class Sibling(msgspec.Struct):
     """The node that has named the version, and its counter."""
 
 
-class LinkedSibling(Sibling):
+class LinkedSibling(SiblingInfo):
     """A sibling with its URL."""
 
     url: str
     """The path of its content. It returns 404 once a write has replaced this sibling."""
 
 
-def list_siblings(versions: tuple[Version, ...]) -> list[Sibling]:
+def list_siblings(versions: tuple[Version, ...]) -> list[SiblingInfo]:
     """Describe the siblings of a file."""
     names = short_names(version.actor for version in versions)
     return [
-        Sibling(
+        SiblingInfo(
             id=version.id,
             node=host_of(node_of(version.actor)),
             modified=timestamp(wall_ms_of(version.stamp)),

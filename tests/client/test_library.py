@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.client import Client, Conflict, Failure, NotFound, PreconditionFailed, places
+from dynamo.client import Client, ConditionFailed, Conflict, Failure, NotFound, places
 from dynamo.client.results import parse_multipart
 from tests.cli.conftest import _own_environment, store
 from tests.support.processes import free_ports
@@ -125,7 +125,7 @@ def test_an_update_that_could_lose_a_write_is_refused(client: Client) -> None:
 def test_a_delete_takes_a_condition(client: Client) -> None:
     client.create_bucket("b", conflicts="latest", quorum="strict")
     client.put("b", "f", b"x")
-    with pytest.raises(PreconditionFailed):
+    with pytest.raises(ConditionFailed):
         client.delete("b", "f", if_match="other")
     client.delete("b", "f", if_match=client.get("b", "f").etag)
     assert list(client.list("b")) == []
