@@ -11,7 +11,7 @@ from http.client import HTTPException
 from typing import Any
 
 from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeAnswer, NodeClient, Unreachable
 from dynamo.client.session import Session
 from dynamo.client.threads import work_on
 from dynamo.features.codes.printing import ask_codes, unfinished_fragments
@@ -178,6 +178,8 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
         # A new client does not insist if no node answers.
         answer = session.client().cluster()
         cluster = answer.json()
+    except Unreachable as failure:
+        return None, f"{failure.summary} It may still be starting."
     except Failure as failure:
         if failure.exit_code == NOT_ALLOWED:
             raise  # Time does not change that.

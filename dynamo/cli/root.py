@@ -13,7 +13,7 @@ from dynamo.client.verb_names import no_such_verb
 
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
-    "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
+    "Files": ("ls", "cat", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Copies elsewhere": ("backup", "mirror", "remote"),
     "Events": ("webhook",),
     "Access": ("login", "key", "token", "secret"),

@@ -8,6 +8,7 @@ import pytest
 
 from dynamo.client import Client
 from tests.client.test_library import write_siblings
+from tests.support.processes import free_ports
 from tests.support.scripted_node import ScriptedNode, run_command
 
 
@@ -55,3 +56,35 @@ def test_a_dry_run_lists_each_file_once_and_deletes_none(store: ScriptedNode) ->
     assert (result.exit_code, result.stdout) == (0, "photos/a\nphotos/d/b\nphotos/d/c\n")
     assert run_command("rm", "-r", "--dry-run", "photos/none", url=store.url).exit_code == 3
     assert store.requests("DELETE") == []
+
+
+def test_a_script_can_list_print_and_choose_a_sibling(store: ScriptedNode, conflict: str) -> None:
+    file = "photos/dir/f"
+    assert conflict in run_command("versions", file, url=store.url).stdout
+    refused = run_command("cat", file, url=store.url)
+    assert (refused.exit_code, refused.stdout, conflict in refused.stderr) == (1, "", True)
+    assert run_command("cat", file, "--version", conflict, url=store.url).stdout == "a"
+    assert run_command("cp", file, file, "--version", conflict, url=store.url).exit_code == 0
+    assert run_command("cat", file, f"s3://{file}", url=store.url).stdout == "aa"
+
+
+def test_paths_may_begin_with_s3(store: ScriptedNode) -> None:
+    Path("f").write_text("text")
+    for line in (
+        "bucket make s3://new",
+        "cp f s3://new",
+        "cp s3://new/f s3://photos/g",
+        "ls s3://",
+        "ls s3://new",
+        "bucket show s3://new/",
+        "rm s3://new/f",
+        "bucket rm s3://new --yes",
+    ):
+        assert run_command(*line.split(), url=store.url).exit_code == 0, line
+    assert run_command("rm", "-ry", "s3://", url=store.url).exit_code == 2
+    assert store.files() == {"g": b"text"}
+
+
+def test_wait_does_not_advise_starting_a_node_that_may_be_starting() -> None:
+    result = run_command("wait", "--timeout", "1", url=f"127.0.0.1:{free_ports(1)[0]}")
+    assert result.stderr.splitlines()[0].endswith("(connection refused). It may still be starting.")

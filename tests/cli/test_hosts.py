@@ -17,7 +17,7 @@ def rows(store: ScriptedNode, *options: str) -> list[str]:
 
 def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
-    head = "NODE ZONE STATE DISK COPIES KEEPS VERSION PROCESSES"
+    head = "NODE ZONE STATE DISK COPIES HINTS VERSION PROCESSES"
     host = "n2 z1 1 of 2 processes away – 30 – – 2"
     assert rows(store) == [head, host, "n1 is well (--all lists all nodes)"]
     assert rows(store, "--processes")[2:] == [host, "n2 well – 10 – –", "n2/2 away – 20 – –"]

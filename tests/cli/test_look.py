@@ -47,7 +47,7 @@ def test_status_shows_who_is_away_and_what_to_do(store: ScriptedNode) -> None:
     make_trouble(store)
     assert run_command("status", url=store.url).stdout == (
         "demo: n3 is away. Nothing is refused, nothing is lost.\n"
-        "NODE  ZONE  STATE          DISK  COPIES  KEEPS  VERSION\n"
+        "NODE  ZONE  STATE          DISK  COPIES  HINTS  VERSION\n"
         "n3    z3    away for 41 s     –   8,160      –  –\n"
         "n1 and n2 are well (--all lists all nodes)\n"
         "What to do:\n"

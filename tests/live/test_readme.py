@@ -44,4 +44,5 @@ def test_three_nodes_by_hand_answer_as_the_readme_shows(tmp_path: Path) -> None:
         # With process ids of its own, no node outlives the script.
         printed = machine.run("exec unshare --pid --kill-child bash typed", seconds=120)
     assert find_differences(steps, printed) == []
+    assert "milk eggs" in printed, "the Python client has updated the cart"
     assert "s3: 127.0.0.1:9001" in printed, "what boto3 has stored is read through another node"

@@ -103,7 +103,7 @@ def command() -> None:
 
 
 @command.command("make")
-@click.argument("name")
+@click.argument("name", type=STORED_PATH)
 @with_properties
 @with_versioning
 @codes.with_code

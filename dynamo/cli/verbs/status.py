@@ -31,7 +31,7 @@ from dynamo.text.phrases import MISSING, latency, names, number, printable, spok
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""
 
-HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "KEEPS", "VERSION")
+HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "HINTS", "VERSION")
 TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
@@ -42,7 +42,7 @@ TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 def command(session: Session, everybody: bool, processes: bool) -> None:
     """Say if the cluster is well, who is in it, and how much room it has.
 
-    COPIES counts the files of which a node has a copy. KEEPS counts the writes that it keeps for
+    COPIES counts the files of which a node has a copy. HINTS counts the writes that it keeps for
     nodes that are away. PING is the time in which it answers the node that was asked, SYNC that in
     which its disk makes a write durable, and P99 that in which it answers 99 of 100 requests.
 
@@ -118,7 +118,7 @@ def _print_nodes(
             rows.append((*_row(part, state_of(process)), "", *_times(process, times)))
     if rows:
         head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
-        print_table(head, rows, right="DISK COPIES KEEPS PING SYNC P99 PROCESSES")
+        print_table(head, rows, right="DISK COPIES HINTS PING SYNC P99 PROCESSES")
     if hidden and well:
         verb = "is" if len(well) == 1 else "are"
         print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")

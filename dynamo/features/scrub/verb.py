@@ -14,6 +14,7 @@ import click
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import BAD, NOT_ALLOWED, NOT_THERE, WARN, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
+from dynamo.client.places import BUCKET_NAME
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
@@ -42,7 +43,9 @@ _ADVICE = {
 
 @click.command()
 @click.argument("name", metavar="[NODE]", required=False, shell_complete=complete_member)
-@click.option("--bucket", metavar="BUCKET", help="Verify only the files of this bucket.")
+@click.option(
+    "--bucket", type=BUCKET_NAME, metavar="BUCKET", help="Verify only the files of this bucket."
+)
 @with_cluster
 def command(session: Session, name: str | None, bucket: str | None) -> None:
     """Verify all stored data now, repair it, and list damaged files.

@@ -44,12 +44,28 @@ def command(session: Session, file: str) -> None:
         seconds = Counter(version["modified"][:19] for version in versions)
         rows = [_row(each, now, seconds[each["modified"][:19]] > 1) for each in versions]
         print_table(("VERSION", "WRITTEN", "SIZE", "STATE", "BY"), rows, right="SIZE")
+        if pages[0]["versioning"] != "on":
+            _print_siblings(client, place, now)
     if pages[0]["versioning"] != "on":
         click.echo(
             f"Versioning is {pages[0]['versioning']}, so changes leave no old versions. "
             f"`dynamo bucket set {printable(place.bucket)} --versioning on` switches it on.",
             err=True,
         )
+
+
+def _print_siblings(client: NodeClient, place: StoredPath, now: float) -> None:
+    """List the siblings of a file if it has several. Its history shows only the newest."""
+    answer = client.ask(
+        "GET", place.url, headers={"Range": "bytes=0-0"}, accept=(400, 403, 404, 416)
+    )
+    if answer.status == 300:
+        click.echo(
+            "Concurrent writes have left siblings. `dynamo cat --version` prints one.", err=True
+        )
+        siblings = answer.json()["versions"]
+        rows = [(s["id"], moment(s["modified"], now), size(s["size"])) for s in siblings]
+        print_table(("SIBLING", "WRITTEN", "SIZE"), rows, right="SIZE")
 
 
 def _pages(client: NodeClient, path: str, query: dict[str, str]) -> Iterator[NodeAnswer]:

@@ -13,7 +13,7 @@ from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.option_types import SECONDS
-from dynamo.client.places import STORED_PATH, read_path
+from dynamo.client.places import BUCKET_NAME, STORED_PATH, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
@@ -82,7 +82,7 @@ def add(
 
 
 @command.command("ls")
-@click.argument("bucket", default="")
+@click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
 def listed(session: Session, bucket: str) -> None:
     """List the webhooks, and how far behind they are. Without BUCKET, this is for the admin."""
@@ -117,7 +117,7 @@ def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
 
 
 @command.command("rm")
-@click.argument("bucket")
+@click.argument("bucket", type=BUCKET_NAME)
 @click.argument("name", default="")
 @with_yes
 @with_cluster

@@ -49,7 +49,7 @@ def names(ring: Ring, *without: str) -> set[str]:
         ("aaabbb", "4+2", False, "The zones are too few for 4+2"),
         ("aabbcc", "4+2", True, "only 1 whole zone, and full copies that of 2"),
         ("aaa", "2+1", True, "only 1 node. Full copies survive that of 2."),
-        ("a", "off", False, "1 full copy, and survives the loss of no node"),
+        ("a", "off", False, "1 full copy, and is lost with its node"),
     ],
 )
 def test_a_code_says_what_it_survives(

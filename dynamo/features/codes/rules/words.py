@@ -31,7 +31,8 @@ def _effect(plan: CodePlan) -> Iterator[str]:
     copies = min(plan.copies, len(plan.ring.hosts))
     if plan.k == 1:
         kept = spoken_count(copies, "full copy", "full copies")
-        yield f"Each file has {kept}, and survives the loss of {_nodes(copies - 1)}."
+        survives = f"survives the loss of {_nodes(copies - 1)}"
+        yield f"Each file has {kept}, and {survives if copies > 1 else 'is lost with its node'}."
         return
     yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
     if plan.survives < copies - 1:

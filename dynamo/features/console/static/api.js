@@ -56,7 +56,7 @@ export function encodeKey(key) {
  */
 function segment(name) {
   if (name !== "." && name !== "..") return encodeURIComponent(name);
-  const text = `No browser can ask for the name “${name}”. Use curl with --path-as-is.`;
+  const text = `No browser can ask for the name “${name}”. Use the command dynamo.`;
   throw new ApiError(400, "unreachable_name", text);
 }
 

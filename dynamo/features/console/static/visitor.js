@@ -25,7 +25,7 @@ export function visitor() {
   const {client, key} = session;
   if (client === "everybody") return nothing;
   if (client === "nobody") return location.hash.length > 2 ? html`<a class="button" href="#/">Log in</a>` : nothing;
-  const name = [session.hasToken && "admin", key && (key.name || key.id)].filter(Boolean).join(" + ");
+  const name = [session.hasToken && "admin", key && (key.name || key.id)].filter(Boolean).join(" with key ");
   // Most visitors never add a credential, so its dialog is loaded when somebody does.
   const add = kind => import("./login_fields.js").then(({askFor}) => askFor(kind));
   return menu(html`<b class="cut">${name}</b>`, html`

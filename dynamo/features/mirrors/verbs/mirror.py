@@ -13,7 +13,7 @@ import click
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.option_types import SECONDS
-from dynamo.client.places import STORED_PATH, read_path
+from dynamo.client.places import BUCKET_NAME, STORED_PATH, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar, print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
@@ -133,7 +133,7 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
 
 
 @command.command("ls")
-@click.argument("bucket", default="")
+@click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
 def listed(session: Session, bucket: str) -> None:
     """List the mirrors, and how far behind they are."""
@@ -163,7 +163,7 @@ def listed(session: Session, bucket: str) -> None:
 
 
 @command.command("rm")
-@click.argument("bucket")
+@click.argument("bucket", type=BUCKET_NAME)
 @click.argument("mirror_id", metavar="[ID]", default="")
 @with_cluster
 def remove(session: Session, bucket: str, mirror_id: str) -> None:
@@ -176,7 +176,7 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
 
 
 @command.command("resume")
-@click.argument("bucket")
+@click.argument("bucket", type=BUCKET_NAME)
 @click.argument("mirror_id", metavar="[ID]", default="")
 @click.option("--fetch", is_flag=True, help="Bring the files here that only the other side has.")
 @click.option("--overwrite", is_flag=True, help="Give up the copies that the mirror holds.")
@@ -209,7 +209,7 @@ def resume(
 
 
 @command.command("verify")
-@click.argument("bucket")
+@click.argument("bucket", type=BUCKET_NAME)
 @click.argument("mirror_id", metavar="[ID]", default="")
 @click.option("--content", is_flag=True, help="Download all copies, and compare each byte.")
 @click.option("--repair", is_flag=True, help="Make the copies like their originals.")
@@ -246,7 +246,7 @@ def verify(
 
 
 @command.command("wait")
-@click.argument("bucket", default="")
+@click.argument("bucket", type=BUCKET_NAME, default="")
 @click.option(
     "--timeout", type=SECONDS, metavar="SECONDS", default=86400.0, help="Give up after this time."
 )
