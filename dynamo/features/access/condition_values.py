@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 
 import attrs
 
-from dynamo.features.access.credentials import Client
+from dynamo.features.access.credentials import Principal
 from dynamo.features.access.rules.policy_conditions import (
     KEYS_OF_CLIENTS,
     KEYS_OF_TAGS,
@@ -60,7 +60,7 @@ class ConditionValues:
     """The values of one request. An instance is a function from a condition key to its values."""
 
     request: Request
-    client: Client
+    client: Principal
     now: float
     """The present time in seconds since the epoch."""
 

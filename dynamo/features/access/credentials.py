@@ -39,7 +39,7 @@ PARAMETERS_MAX = 64
 """Parameters that a request may have in its query."""
 
 
-class Client(msgspec.Struct, frozen=True):
+class Principal(msgspec.Struct, frozen=True):
     """The client of a request, as far as it has proved who it is."""
 
     kind: Literal["nobody", "key", "admin", "metrics"]
@@ -53,7 +53,7 @@ class Client(msgspec.Struct, frozen=True):
     """The secret that the client has proved. A key has two for a while after its rotation."""
 
     def __repr__(self) -> str:
-        return f"Client({self.kind!r}, {self.key_id!r})"
+        return f"Principal({self.kind!r}, {self.key_id!r})"
 
 
 class WrongSignature(AccessDenied):
@@ -77,9 +77,9 @@ class WrongSignature(AccessDenied):
         """Return what this node has signed for the comparison, under the names of AWS."""
 
 
-NOBODY = Client("nobody")
-ADMIN = Client("admin")
-METRICS = Client("metrics")
+NOBODY = Principal("nobody")
+ADMIN = Principal("admin")
+METRICS = Principal("metrics")
 
 
 @attrs.define(eq=False)
@@ -98,7 +98,7 @@ class Credentials:
     trusts_network: bool = False
     """True if all clients may do without TLS, also if they send a secret."""
 
-    def identify(self, request: Request, host_bucket: str | None = None) -> Client:
+    def identify(self, request: Request, host_bucket: str | None = None) -> Principal:
         """Return the client of a request.
 
         On the S3 port, `host_bucket` is the bucket that the Host header names, "" for none. Only
@@ -126,7 +126,7 @@ class Credentials:
         if signature is not None:
             for secret in self.keys.secrets_of(signature.key_id, now):
                 if signature.is_made_with(secret, line):
-                    return Client("key", signature.key_id, signature, secret)
+                    return Principal("key", signature.key_id, signature, secret)
             raise WrongSignature(signature, line)
         scheme, _, given = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
@@ -143,7 +143,7 @@ class Credentials:
             "version 4), a Bearer token, or Basic with a user name and a password.",
         )
 
-    def require_kept(self, client: Client, request: Request) -> None:
+    def require_kept(self, client: Principal, request: Request) -> None:
         """Raise `AccessDenied` if the key or the admin token of a client is gone by now.
 
         It does not matter if the key or the signature has expired since the request began.
@@ -154,7 +154,7 @@ class Credentials:
         elif client is ADMIN:
             self.identify(request)
 
-    def check(self, key_id: str, make_signature: Callable[[str], bytes], given: bytes) -> Client:
+    def check(self, key_id: str, make_signature: Callable[[str], bytes], given: bytes) -> Principal:
         """Return the client that has made the signature `given` with a key's secret.
 
         `make_signature` makes it with a secret. Raise `AccessDenied` if the key does not exist, or
@@ -162,13 +162,13 @@ class Credentials:
         """
         for secret in self.keys.secrets_of(key_id, self.wall_clock()):
             if hmac.compare_digest(make_signature(secret), given):
-                return Client("key", key_id, secret=secret)
+                return Principal("key", key_id, secret=secret)
         raise AccessDenied(
             "wrong_signature",
             "The signature does not fit the policy of the form. Check the secret of the key.",
         )
 
-    def frame_signer(self, client: Client) -> FrameSigner | None:
+    def frame_signer(self, client: Principal) -> FrameSigner | None:
         """Return what checks the signatures inside the body of a signed request."""
         signed = client.signature
         if not isinstance(signed, ClientSignature):
@@ -176,7 +176,7 @@ class Credentials:
         key = signing_key(client.secret, signed.scope)
         return FrameSigner(key, signed.time, signed.scope, signed.value)
 
-    def _by_token(self, token: str) -> Client:
+    def _by_token(self, token: str) -> Principal:
         first, dot, secret = token.partition(".")
         if dot and first.startswith(ID_MARK) and first in self.keys.table.keys:
             return self._by_key(first, secret)
@@ -191,7 +191,7 @@ class Credentials:
             raise AccessDenied("wrong_token", why)
         raise AccessDenied("wrong_token", "The token is wrong.")
 
-    def _by_password(self, given: bytes) -> Client:
+    def _by_password(self, given: bytes) -> Principal:
         try:
             text = base64.b64decode(given, validate=True).decode()
         except (binascii.Error, UnicodeDecodeError):
@@ -202,12 +202,12 @@ class Credentials:
             return found or self._by_token(password)
         return self._find_key(text, ":") or self._by_key(user, password)
 
-    def _find_token(self, token: str) -> Client | None:
+    def _find_token(self, token: str) -> Principal | None:
         if self.keys.is_admin_token(token) or _equal(token, self.admin_token):
             return ADMIN
         return METRICS if _equal(token, self.metrics_token) else None
 
-    def _find_key(self, text: str, mark: str) -> Client | None:
+    def _find_key(self, text: str, mark: str) -> Principal | None:
         """Return the client whose id and secret stand in a text, or None if it names no key.
 
         Both may contain the `mark` that parts them. Raise `AccessDenied` for a wrong secret.
@@ -223,10 +223,10 @@ class Credentials:
             raise refusal
         return None
 
-    def _by_key(self, key_id: str, secret: str) -> Client:
+    def _by_key(self, key_id: str, secret: str) -> Principal:
         if not any(_equal(secret, own) for own in self.keys.secrets_of(key_id, self.wall_clock())):
             raise _wrong_secret(key_id)
-        return Client("key", key_id, secret=secret)
+        return Principal("key", key_id, secret=secret)
 
 
 def _readings(text: str, mark: str) -> Iterator[tuple[str, str]]:

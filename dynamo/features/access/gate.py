@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.condition_values import ConditionValues
-from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Client, Credentials
+from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Credentials, Principal
 from dynamo.features.access.key_limits import admit
 from dynamo.features.access.rights import RequestAccess, StoredRights, access_of, stored_rights
 from dynamo.features.access.rules.access_table import AccessTable
@@ -97,7 +97,7 @@ class AccessGate:
                 return self._check_again(bucket, request, arguments)
         return rest
 
-    def _known_client(self, request: Request) -> Client:
+    def _known_client(self, request: Request) -> Principal:
         """Return the client of a request, and `NOBODY` also if its credential is wrong."""
         try:
             return self.credentials.identify(request)
@@ -114,7 +114,7 @@ class AccessGate:
             await self.view.catch_up()
         self._identify(request, host_bucket, s3_action)
 
-    def _identify(self, request: Request, host_bucket: str | None, s3_action: str) -> Client:
+    def _identify(self, request: Request, host_bucket: str | None, s3_action: str) -> Principal:
         """Return the client, and set its rights. One that is refused has those of nobody."""
         admitted = NOBODY
         try:
@@ -159,7 +159,7 @@ class AccessGate:
             raise
 
     def _check(
-        self, client: Client, request: Request, arguments: Mapping[str, str]
+        self, client: Principal, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
         need, access = request.description.needs, access_of(request)
         if need == "read" and not arguments["key"]:
@@ -201,7 +201,7 @@ class LimitedAccess(RequestAccess):
     because no file of somebody else was there."""
 
     def __init__(
-        self, gate: AccessGate, client: Client, request: Request, s3_action: str = ""
+        self, gate: AccessGate, client: Principal, request: Request, s3_action: str = ""
     ) -> None:
         """`s3_action` is the action that a request to the S3 port is about."""
         self._gate, self._client = gate, client
@@ -399,7 +399,7 @@ def _taken(key_id: str) -> AccessDenied:
     )
 
 
-def _require(allowed: bool, client: Client, what: str, credential: str = AN_ACCESS_KEY) -> None:
+def _require(allowed: bool, client: Principal, what: str, credential: str = AN_ACCESS_KEY) -> None:
     """Raise `AccessDenied` if a client may not do something. `credential` would allow it."""
     if allowed:
         return
