@@ -187,7 +187,6 @@ def test_a_file_that_the_cluster_cannot_read_keeps_its_earlier_copy(old, new):
     old.run("check dir")
 
 
-@pytest.mark.long
 def test_a_bucket_that_cannot_be_listed_holds_up_no_other():
     old = Operator(Site(None, 1, 3))
     old.s3.call("PUT", "/v1/buckets/alone", {"n": 1}, status=201)

@@ -92,7 +92,6 @@ def test_a_key_that_the_cluster_makes_during_the_run_is_saved(old, new):
     assert new.s3.get("a").body == b"secret"
 
 
-@pytest.mark.long
 def test_a_coded_file_is_saved_while_a_holder_is_dead_and_comes_back_as_copies(new):
     old, content = Operator(Site(None, 1, 3)), Random(1).randbytes(2 * MIB + 5)
     old.s3.make_bucket()

@@ -176,7 +176,6 @@ def test_an_upload_stays_if_its_rule_was_deleted_while_the_node_slept() -> None:
     assert cluster.live(other, name)
 
 
-@pytest.mark.long
 def test_an_upload_stays_if_its_rule_is_deleted_during_a_look_through_the_bucket() -> None:
     world = Expiring(rule(abort_days=1))
     cluster, coordinator = world.cluster, world.cluster.nodes["n1"].coordinator

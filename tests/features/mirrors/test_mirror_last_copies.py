@@ -76,7 +76,6 @@ def test_a_site_that_was_put_back_stops_and_can_fetch_what_it_has_lost(sites):
     assert here.verify(mirror, depth="content") == {}
 
 
-@pytest.mark.long
 def test_an_operator_can_give_up_what_was_lost_but_not_what_is_lost_later(sites):
     here, there = sites
     here.resume(lose_tuesday(here, there), "overwrite")

@@ -73,7 +73,6 @@ def test_a_bucket_with_locks_keeps_its_versions_although_somebody_suspended_that
     assert store.ask("GET", f"{bucket}?versioning").text("Status") == "Enabled"
 
 
-@pytest.mark.long
 def test_a_lock_that_was_acknowledged_holds_although_a_delete_was_under_way(store: Store) -> None:
     """The delete has checked the version before it was locked, and deletes it afterwards.
 

@@ -382,7 +382,6 @@ def test_buckets_are_made_deleted_and_located_as_on_aws(s3: S3Cluster) -> None:
     assert s3.ask("HEAD", "/mine").status == 404
 
 
-@pytest.mark.long
 def test_a_bucket_is_not_deleted_under_an_upload(s3: S3Cluster) -> None:
     outcomes = []
     for step in range(40):

@@ -143,7 +143,6 @@ def play(world: World, steps: list[Any], *, lossy: bool) -> None:
             world.lose(at)
 
 
-@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=examples(500))
 @given(STEPS)

@@ -448,7 +448,6 @@ def test_the_cleanup_works_in_batches_at_a_limited_rate(monkeypatch: pytest.Monk
     assert cluster.clock.seconds() - began > len(keys) / 21
 
 
-@pytest.mark.long
 def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
     """If leaves have only a key or two, many are listed together. If they have many keys,
     few are."""
@@ -473,7 +472,6 @@ def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
         assert len(batches) <= 2 * 300 / clearing_module.KEYS_AT_ONCE
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [10, 100_000])
 def test_copies_beyond_those_of_the_bucket_go_although_nothing_else_is_written(size: int) -> None:
     """A request may ask for more copies than its bucket keeps."""

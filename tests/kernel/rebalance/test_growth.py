@@ -48,7 +48,6 @@ def test_a_client_cannot_add_versions_without_limit(place: int) -> None:
     assert cluster.bodies(at, "k") == [b"all in one"]
 
 
-@pytest.mark.long
 def test_a_client_cannot_make_a_record_too_large_to_be_sent() -> None:
     cluster = TestCluster(3)
     body = bytes(60_000)

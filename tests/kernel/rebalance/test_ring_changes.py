@@ -332,7 +332,6 @@ def split(cluster: GossipCluster) -> tuple[TestNode, TestNode]:
     return n1, n2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("joins", ["", "n1", "n2"])
 def test_two_nodes_that_removed_each_other_join_again_with_all_their_files(joins: str) -> None:
     """Each of two nodes may remove the other while the network between them is cut, and then serves
@@ -360,7 +359,6 @@ def test_two_nodes_that_removed_each_other_join_again_with_all_their_files(joins
         assert all(len(cluster.bodies(name, key)) == 1 for key in ("old", "of n1", "of n2"))
 
 
-@pytest.mark.long
 def test_two_nodes_that_removed_each_other_may_meet_again_at_once() -> None:
     """Neither is taken out of the ring of the other, where it would lose its own files."""
     cluster = GossipCluster(serves=True)

@@ -156,7 +156,6 @@ def test_anti_entropy_copies_the_chunks_of_large_bodies(at: str) -> None:
         ]
 
 
-@pytest.mark.long
 def test_an_empty_owner_gets_all_its_records_back() -> None:
     """There are more keys than one answer can list and one step can repair."""
     cluster = TestCluster(3)
@@ -166,7 +165,6 @@ def test_an_empty_owner_gets_all_its_records_back() -> None:
     assert all(equal(cluster, f"k{i}") for i in range(400))
 
 
-@pytest.mark.long
 def test_long_key_lists_are_read_in_several_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """If an answer was cut off, the next request continues after its last key."""
     monkeypatch.setattr("dynamo.kernel.replica.tree_responder.KEYS_MAX", 2)

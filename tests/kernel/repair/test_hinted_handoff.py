@@ -96,7 +96,6 @@ def test_a_batch_with_large_bodies_has_fewer_hints() -> None:
     assert missing(cluster, "n3", 4) == 0
 
 
-@pytest.mark.long
 def test_one_large_file_does_not_hold_up_the_other_hints() -> None:
     """It is sent in pieces, between which the others have their turn."""
     cluster = TestCluster(3)
@@ -122,7 +121,6 @@ def test_one_large_file_does_not_hold_up_the_other_hints() -> None:
     assert len(written) < 60, "the chunks of the first pieces are not sent again"
 
 
-@pytest.mark.long
 def test_equal_pieces_of_a_large_file_are_sent_once() -> None:
     cluster = TestCluster(3)
     body = 2 * body_of(20 * CHUNK_BYTES)

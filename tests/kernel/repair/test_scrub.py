@@ -158,7 +158,6 @@ def test_a_hurried_scrub_keeps_to_its_highest_rate() -> None:
     assert cluster.clock.seconds() - began >= (len(BIG) - CHUNK_BYTES) / SCRUB_BYTES_PER_S
 
 
-@pytest.mark.long
 def test_the_scrub_leaves_most_of_a_slow_disks_time_to_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

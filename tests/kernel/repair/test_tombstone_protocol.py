@@ -81,7 +81,6 @@ class Reaped:
                 self.gone += 1
 
 
-@pytest.mark.long
 @pytest.mark.slow
 @settings(max_examples=examples(600))
 @given(STEPS, st.integers(1, 7))
@@ -272,7 +271,6 @@ def test_the_model_does_purge_tombstones() -> None:
     assert sum(town.buried > 0 for town in towns) > 20
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("care", sorted(CARE))
 def test_each_precaution_is_needed(care: str) -> None:
     """Without it, a deleted version comes back. So the model can notice such a fault."""

@@ -152,7 +152,6 @@ def _small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.kernel.storage.records.merkle_index.COUNT_ROWS", 2)
 
 
-@pytest.mark.long
 @settings(max_examples=examples(300))
 @given(STEPS)
 def test_the_index_and_the_trees_always_agree_with_the_records(steps: list[Any]) -> None:
