@@ -7,18 +7,26 @@ from collections.abc import Callable
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
+from dynamo.errors import NotReady, PeerUnreachable
 from dynamo.features.conditions.messages import Accept, Outbid, Prepare, Promised
 from dynamo.features.conditions.rules.proposals import open_proposal
 from dynamo.kernel.coordinator.majority import MajorityInquiry
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.reads import PATIENCE_S
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.read_dependencies import is_there
 from dynamo.kernel.replica.transfer import with_chunks
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
+
+HOLDER_RETRY_S = 0.5
+"""Seconds that the other owners get to make a majority after a hint holder has failed."""
 
 
 class RoundLost(Exception):
@@ -95,20 +103,41 @@ class Round:
         return found and msgspec.structs.replace(found, ballot=self.blank.ballot)
 
     def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
-        """Return a promise when the members that keep hints for its owner have answered too."""
+        """Return a promise when the members that keep hints for its owner have answered too.
+
+        If one of them is unreachable, the round is lost, unless other owners make a majority first.
+        A later round succeeds once the owner has learned that the member is down.
+        """
+        clock = self._replication.clock
 
         async def read(holders: tuple[str, ...]) -> PeerReply:
-            for name in holders:
-                hinted = await self._replication.view.replica(name).call(
-                    Read(*self.record_id, False)
-                )
-                assert isinstance(hinted, ReadReply)
-                self._hinted[name] = hinted.record
+            try:
+                for name in holders:
+                    self._hinted[name] = await self._read_hinted(name)
+            except (PeerUnreachable, NotReady):
+                if clock.seconds() + 2 * HOLDER_RETRY_S >= self._until:
+                    raise
+                await deferLater(clock, HOLDER_RETRY_S)  # type: ignore[arg-type]
+                return Outbid(0)
             return reply
 
         if isinstance(reply, Promised) and reply.awaiting:
             return Deferred.fromCoroutine(read(reply.awaiting))
         return reply
+
+    async def _read_hinted(self, name: str) -> Record:
+        """Return the record of a hint holder. Wait for it only while it is believed to be up."""
+        view, poll = self._replication.view, Poll[str, PeerReply](self._replication.clock)
+        poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
+        while poll.open:
+            await poll.wait(PATIENCE_S)
+            if poll.open and not is_there(view, name):
+                raise PeerUnreachable(name, "holds hints for an owner, and is down")
+        if poll.errors:
+            raise poll.errors[name]
+        hinted = poll.answers[name]
+        assert isinstance(hinted, ReadReply)
+        return hinted.record
 
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
         """Have a majority accept a proposal, and then store it.

@@ -14,7 +14,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet, Replaced
-from dynamo.kernel.coordinator.reads import LOOK_S, ReadCoordinator, ReplicaAnswers
+from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
@@ -34,8 +34,7 @@ class ClientRetries:
 
     async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
         """Return what most replicas hold of the key, or as many as answer in time."""
-        quorum, most = order.quorum, majority(len(preference.owners))
-        asked = attrs.evolve(quorum, r=most, timeout=min(quorum.timeout, LOOK_S))
+        asked = attrs.evolve(order.quorum, r=majority(len(preference.owners)))
         return await self.reader.read_versions(order.bucket_id, order.key, asked)
 
     async def earlier_answer(

@@ -11,7 +11,8 @@ to read far less from their disks.
 
 An answer does not always count towards R. A node may still wait for hints, or may have lost data
 with its disk. Its answer then counts only together with those of the nodes that know what it missed
-(`dynamo.kernel.quorum.counting.ReadTally`).
+(`dynamo.kernel.quorum.counting.ReadTally`). If such a node has just died, the read is *blocked*
+until the replica learns of the death. It is then repeated, within the time-out of the request.
 """
 
 from __future__ import annotations
@@ -21,14 +22,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, QuorumNotMet
+from dynamo.errors import Corrupt, NotReady, PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
+from dynamo.kernel.replica.read_dependencies import BLOCKED_RETRY_S, is_there
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
 from dynamo.kernel.wire import peer_messages
@@ -38,7 +41,7 @@ from dynamo.log import make_logger
 PATIENCE_S = 1.0
 """Seconds of silence after which an owner counts as down, so that fallbacks count instead."""
 LOOK_S = 2.0
-"""Seconds for which a delete waits to learn what it has to delete."""
+"""Seconds for which a write with a sloppy quorum waits to learn what the replicas hold."""
 
 log = make_logger()
 
@@ -72,6 +75,8 @@ class ReadCoordinator:
         """
         read = QuorumRead(self.replication, bucket_id, key, quorum, brief=brief)
         await read.start()
+        if read.is_blocked:
+            read = await read.repeat_while_blocked()
         found = read.result()
         for version in found.record.versions if full else ():
             if version.stripped and not (brief and version.chunk_size and found.are_equal):
@@ -95,7 +100,7 @@ class ReadCoordinator:
         """
         read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False)
         await read.start()
-        return read.result().record
+        return (await read.repeat_while_blocked()).result().record
 
     async def read_versions(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
@@ -105,8 +110,7 @@ class ReadCoordinator:
         This is for a write that the client repeats. The records have no content. With a strict
         quorum, raise `QuorumNotMet` if too few answers count.
         """
-        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
-        await read.start()
+        read = await self._read_for_write(bucket_id, key, quorum)
         return read.result(needs_quorum=quorum.strict)
 
     async def read_shown(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
@@ -116,12 +120,20 @@ class ReadCoordinator:
         last write. If too few nodes answer in time, return `EMPTY`. With a strict quorum, raise
         `QuorumNotMet` instead.
         """
-        quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
-        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
-        await read.start()
+        read = await self._read_for_write(bucket_id, key, quorum)
         if read.tally.verdict != "won" and not quorum.strict:
             return EMPTY
         return read.result().record
+
+    async def _read_for_write(
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
+    ) -> QuorumRead:
+        """Return a finished read. A sloppy write can do without its quorum, so it waits less."""
+        if not quorum.strict:
+            quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
+        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
+        await read.start()
+        return await read.repeat_while_blocked() if read.is_blocked and quorum.strict else read
 
 
 class QuorumRead(Poll[str, PeerReply]):
@@ -131,6 +143,9 @@ class QuorumRead(Poll[str, PeerReply]):
     `with_bytes`, no replica sends the contents of files. `replaces` and `brief` are explained at
     `peer_messages.Read`.
     """
+
+    is_blocked = False
+    """True if the read has ended because answers depend on members that cannot be reached."""
 
     def __init__(
         self,
@@ -162,6 +177,7 @@ class QuorumRead(Poll[str, PeerReply]):
             if sum(name not in fallbacks and is_healthy(name) for name in names) < quorum.r:
                 self._at_once = max(len(names), quorum.r)
         self._all = (*names, *self._gone)
+        self._with_bytes = with_bytes
         self._have_bytes = not with_bytes
         """True if no further replica has to send the contents."""
         self._begun: BegunRead | None = None
@@ -200,6 +216,26 @@ class QuorumRead(Poll[str, PeerReply]):
         for _ in range(self._at_once):
             self.ask_next()
         return self.wait(self._quorum.timeout)
+
+    async def repeat_while_blocked(self) -> QuorumRead:
+        """Repeat this finished read until it is not blocked or times out. Return the last attempt.
+
+        No answer carries over, so each attempt gives the same guarantees as a first one.
+        """
+        read, clock = self, self.clock
+        until = min(self._until, clock.seconds() + self._quorum.timeout)
+        while read.is_blocked and clock.seconds() + 2 * BLOCKED_RETRY_S < until:
+            await deferLater(clock, BLOCKED_RETRY_S)  # type: ignore[arg-type]
+            read = QuorumRead(
+                self._replication,
+                *self._record_id,
+                attrs.evolve(self._quorum, timeout=until - clock.seconds()),
+                with_bytes=self._with_bytes,
+                replaces=self._replaces,
+                brief=self._brief,
+            )
+            await read.start()
+        return read
 
     def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
         """Return what the read has found. Raises `QuorumNotMet` if too few answers count."""
@@ -364,7 +400,15 @@ class QuorumRead(Poll[str, PeerReply]):
 
     def is_enough(self) -> bool:
         self._verdict = self.tally.verdict
-        return self._verdict != "pending"
+        if self._verdict == "lost" or (self._verdict == "pending" and not self.tally.patient):
+            self.is_blocked = self.tally.is_blocked_by(self._unreachable())
+        return self._verdict != "pending" or self.is_blocked
+
+    def _unreachable(self) -> set[str]:
+        """Return the nodes that this read could not reach, or that are silent and believed down."""
+        view, errors = self._replication.view, self.errors.items()
+        failed = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
+        return failed.union(name for name in self.open if not is_there(view, name))
 
 
 def _not_loaded(failure: Failure) -> None:

@@ -51,7 +51,7 @@ READS_AT_ONCE = 32
 RETRY_S = 0.1
 """Seconds between two tries if too few nodes can take part."""
 RETRY_FOR_S = 1.0
-"""Seconds after which a listing gives up if too few nodes can take part."""
+"""Seconds after which a listing gives up if too few nodes answer."""
 
 T = TypeVar("T")
 
@@ -90,11 +90,11 @@ class Scanner:
 
         avoided: set[str] = set()
         hint_holders: set[str] = set()
-        until = self.clock.seconds() + min(quorum.timeout, RETRY_FOR_S)
+        began, patience_s = self.clock.seconds(), min(quorum.timeout, RETRY_FOR_S)
         while True:
             nodes = self._cover(quorum, frozenset(avoided), first)
             if nodes is None:
-                if not avoided or self.clock.seconds() >= until:
+                if not avoided or self.clock.seconds() >= began + patience_s:
                     names = ", ".join(sorted(avoided))
                     why = f"cannot take part: {names}" if names else "too few nodes are up"
                     raise QuorumNotMet("listing", 0, quorum.r, why)
@@ -102,6 +102,7 @@ class Scanner:
                 # cannot take part, which usually lasts only a moment.
                 await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
                 avoided.clear()
+                hint_holders.clear()
                 continue
             beside = tuple(sorted(hint_holders - avoided - set(nodes)))
             scans = self._scans(quorum, nodes, beside, first)
@@ -114,6 +115,8 @@ class Scanner:
                 # as well. Leaving the node out would lose the keys that only it has.
                 if waits.names & avoided:
                     avoided.add(waits.node)
+                    # The node counts again as soon as it learns that the other one is down.
+                    patience_s = quorum.timeout
                 hint_holders |= waits.names
 
     def _cover(

@@ -208,6 +208,18 @@ class ReadTally(_Tally):
                 unknown += all(self.spare and a not in self.faults for a in lacking)
         return unknown
 
+    def is_blocked_by(self, absent: Set[str]) -> bool:
+        """Return True if only dependencies on `absent` members keep R answers from counting."""
+        lacking = [
+            awaited - self.records.keys()
+            for name, awaited in self.awaiting.items()
+            if name not in self.hint_holders
+        ]
+        usable = [names for names in lacking if (names - absent).isdisjoint(self.faults)]
+        unknown = len(self.open - self.hint_holders - absent) + self.spare
+        free = sum(names.isdisjoint(absent) for names in usable)
+        return free + unknown < self.needed <= len(usable) + unknown
+
     def merged(self, latest: bool) -> Record:
         """Return the merge of all answers. `latest` keeps only the newest version."""
         merged = EMPTY

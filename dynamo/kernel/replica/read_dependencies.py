@@ -32,6 +32,9 @@ from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 
+BLOCKED_RETRY_S = 0.1
+"""Seconds after which a replica is asked again if its answer depends on an unreachable member."""
+
 
 @attrs.define(eq=False)
 class ReadDependencies:
