@@ -213,6 +213,9 @@ class ClusterView(Protocol):
     def is_doubtful(self, name: str) -> bool:
         """Return True if the member may be down. It is asked, but nothing relies on its answer."""
 
+    def may_answer(self, name: str) -> bool:
+        """Return True if the member is doubtful, or may be back before gossip has reported that."""
+
     def replica(self, name: str) -> Replica:
         """Return access to the data of a member, which may be this node."""
 

@@ -220,6 +220,8 @@ class ScriptedView:
     def is_doubtful(self, name: str) -> bool:
         return self.believed.get(name, "alive") == "suspect"
 
+    may_answer = is_doubtful
+
     async def refresh(self) -> None: ...
 
     def replica(self, name: str) -> Replica:

@@ -199,8 +199,10 @@ def tell_cluster(preparation: Preparation) -> None:
     """Log that a cluster is new, how to add nodes, and the token for its operators."""
     config = preparation.config
     log.info(
-        "This node starts a new cluster without files, because {where} has no data. If you expect "
-        "your files here, stop the node and correct node.data_dir.",
+        "This node starts empty and on its own, because {where} has no data and cluster.seeds "
+        "names no other node. If it replaces a member of a running cluster, it rejoins when the "
+        "others contact it, and recovers its files from them. Otherwise this is a new cluster. If "
+        "you expect your files here, stop the node and correct node.data_dir.",
         where=str(config.node.data_dir),
     )
     if not config.listen.cluster.is_loopback:

@@ -51,6 +51,6 @@ class PreferenceCache:
         view = self.view
         case = (ring.ranking(partition), n, strict)
         if case not in self._by_ranking:
-            made = make_preference_list(case[0], n, view.is_healthy, strict, view.is_doubtful)
+            made = make_preference_list(case[0], n, view.is_healthy, strict, view.may_answer)
             self._by_ranking[case] = made
         return self._by_ranking[case]

@@ -50,6 +50,14 @@ class _Addresses:
         self.ended(self._found)
 
 
+def resolve_host(reactor: Any, host: str, port: int, ended: Callable[[list[str]], None]) -> None:
+    """Call `ended` with all IPv4 and IPv6 addresses of a host, or with none if the lookup fails."""
+    try:
+        reactor.nameResolver.resolveHostName(_Addresses(ended), host, port, None, "UDP")
+    except ValueError:  # The name cannot be encoded.
+        ended([])
+
+
 class Resolver:
     """The lookup from "host:port" to an IP address and a port.
 
@@ -135,7 +143,4 @@ class Resolver:
             else:
                 self._fresh_until[address] = self._clock.seconds() + AGAIN_S
 
-        try:
-            self._clock.nameResolver.resolveHostName(_Addresses(ended), host, port, None, "UDP")
-        except ValueError:  # The name cannot be encoded.
-            ended([])
+        resolve_host(self._clock, host, port, ended)

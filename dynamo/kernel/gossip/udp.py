@@ -157,9 +157,14 @@ class GossipProtocol(DatagramProtocol):
         transport: Any = self.transport
         self.resolver.own_ip = transport.getHost().host
 
-    def join(self, seeds: list[str]) -> None:
+    def join(self, seeds: list[str], *, is_complete: bool = True) -> None:
         """Start the machine. The port must be open already."""
-        self._carry_out(self.swim.join(self._clock.seconds(), seeds))
+        self._carry_out(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
+
+    def update_seeds(self, seeds: list[str], *, is_complete: bool) -> None:
+        """Replace the addresses of the seeds (`SwimMachine.update_seeds`)."""
+        now = self._clock.seconds()
+        self._carry_out(self.swim.update_seeds(now, seeds, is_complete=is_complete))
 
     def announce_stop(self) -> None:
         """Announce that this process stops. `GossipHost.gossip_stopped` is called when that is

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
 
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
+from dynamo.kernel.gossip.seeds import Seeds
 from dynamo.kernel.gossip.swim.effects import (
     ExchangeState,
     GossipStopped,
@@ -142,6 +143,8 @@ class Membership:
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
         self.notices = MemberNotices(identity.journal.tell, me.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
+        others = [seed for seed in identity.config.cluster.seeds if str(seed) != swim.me.address]
+        self._seeds = Seeds(others, clock, self)
         self.tcp_fallback = TcpFallback(self, timeout, me.cluster_name, self.gossip.dropped)
         self.peers = peers = PeerTable(me.name, protocol, clock, self)
         self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
@@ -169,12 +172,14 @@ class Membership:
                 continue
             if member.liveness is Liveness.LEFT:
                 self.handshakes.meet(member, appeared=False)
+                self.peers.expect_return(member.name)  # It may have been restarted since.
             else:
                 # Assume that these members are up, so that they are asked at once. Gossip corrects
                 # it if not.
                 self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
-        self.gossip.join([str(seed) for seed in self.identity.config.cluster.seeds])
+        self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
         self.readiness.start()
+        self._seeds.start()
 
     def announce_stop(self) -> Deferred[None]:
         """Announce by gossip that this process stops. The result fires when that is done."""
@@ -188,6 +193,7 @@ class Membership:
     def stop(self) -> None:
         """Stop the gossip, the layout service and all conversations with peers."""
         self._stopped = True
+        self._seeds.stop()
         self.readiness.stop()
         self.handshakes.stop()
         self.gossip.stop()
@@ -211,7 +217,10 @@ class Membership:
         return self.readiness.joined
 
     def why_not_joined(self) -> str:
-        return self.readiness.why_not_joined()
+        why = self.readiness.why_not_joined()
+        if why and self.needs_seeds and (names := self._seeds.unresolved):
+            why += f" DNS has returned no address for {', '.join(names)}."
+        return why
 
     def fence(self) -> MessageOrigin | None:
         return self.origin() if self.identity.has_own_incarnation else None
@@ -226,6 +235,9 @@ class Membership:
 
     def is_doubtful(self, name: str) -> bool:
         return self.peers.health(name) in (PeerHealth.GREETING, PeerHealth.DOUBTED)
+
+    def may_answer(self, name: str) -> bool:
+        return self.is_doubtful(name) or name in self.peers.returning
 
     def replica(self, name: str) -> Replica:
         if name == self.name:
@@ -330,6 +342,7 @@ class Membership:
         return is_certain or peer is None or peer.member.speaks_tls
 
     def answer_hello(self, asker: str) -> NodeInfo:
+        self.peers.expect_return(asker)
         if not self._is_reached:
             self._is_reached = True
             self.layouts.check_soon()
@@ -345,6 +358,21 @@ class Membership:
             raise
         self.gossip.receive_state(remote, None)
         return encode_state(self.gossip.state())
+
+    # The methods of `SeedListener`.
+
+    @property
+    def needs_seeds(self) -> bool:
+        return not self._swim.joined
+
+    def seeds_resolved(self) -> None:
+        self.gossip.update_seeds(self._seeds.addresses, is_complete=not self._seeds.unresolved)
+        self._start_if_alone()
+
+    def _start_if_alone(self) -> None:
+        """Continue the startup if every seed has turned out to be this node itself."""
+        if self._swim.joined and not (self._stopped or self.peers.by_name):
+            self.readiness.update()
 
     # The methods of `GossipHost`, which the gossip protocol calls.
 
@@ -443,6 +471,8 @@ class Membership:
         peer = self.peers.by_name.get(remote.origin.name)
         if peer is not None and peer.health.is_greeted:
             self.handshakes.begin(peer)
+        elif remote.origin.name == self.name:
+            self._clock.callLater(0, self._start_if_alone)  # Gossip handles the state first.
         return remote
 
     def tell_watchers(self, name: str) -> None:

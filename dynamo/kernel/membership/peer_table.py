@@ -25,6 +25,9 @@ from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.text.phrases import spoken_names
 
+RETURN_S = 3.0
+"""Seconds that gossip gets to confirm the return of a member."""
+
 
 @attrs.define(eq=False)
 class PeerState:
@@ -138,6 +141,25 @@ class PeerTable:
         self.unmet: set[str] = set()
         """Names of the members that are up, and that this node has not tried to ask since they
         appeared or it was away. They may know newer states of buckets and keys."""
+        self.returning: set[str] = set()
+        """Names of the members that are down according to gossip, but may just have come back."""
+
+    def expect_return(self, name: str) -> None:
+        """Include a member in reads and writes for a while, although gossip says that it is down.
+
+        A restarted node is ready after its handshakes, which can outrun its gossip. If another node
+        fails at that moment, writes need the restarted one.
+        """
+        peer = self.by_name.get(name)
+        if peer is not None and not peer.is_running and name not in self.returning:
+            self.returning.add(name)
+            self.health_revision += 1
+            self._clock.callLater(RETURN_S, self._end_return, name)
+
+    def _end_return(self, name: str) -> None:
+        if name in self.returning:
+            self.returning.remove(name)
+            self.health_revision += 1
 
     def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Store what gossip says about a member. If the member has `appeared`, a handshake must
@@ -158,6 +180,7 @@ class PeerTable:
             self.apply(peer, Sign.WENT)
             return peer
         if appeared or peer.health is PeerHealth.AWAY:
+            self._end_return(member.name)
             peer.appeared += 1
             peer.doubted_until, peer.failing_since = 0.0, None
             self.unmet.add(member.name)
@@ -261,7 +284,12 @@ class PeerTable:
         if problem:
             return f"A member {problem}."
         if closed := [peer.member.address for peer in self.unreachable()]:
-            return f"TCP connections to {spoken_names(closed)} fail, although gossip passes."
+            # After a restart, members are assumed to be up, so gossip may not have heard them.
+            return (
+                f"This node is starting, and has no answer over TCP from {spoken_names(closed)} "
+                "yet. If this persists, check that the members are running and not overloaded, "
+                "and that no firewall blocks their cluster ports."
+            )
         if not joined and not self.by_name:
             return "No seed has answered yet, and this node knows no other members."
         return "Asking the other members for the layout, the buckets and the access keys."

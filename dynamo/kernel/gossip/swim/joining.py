@@ -67,6 +67,8 @@ class Joiner:
     _introductions: Introductions
     _seeds: dict[str, str] = attrs.field(factory=dict)
     """The seeds' addresses, each with the name of the member that answered there, or ""."""
+    _has_all_seeds: bool = True
+    """False while the host name of a seed is unresolved."""
     _wait: float = 0.0
     """Seconds until the next attempt to join."""
     _tried: dict[str, float] = attrs.field(factory=dict)
@@ -79,11 +81,14 @@ class Joiner:
     joined: bool = False
     """True if this node belongs to a cluster, even if only to one that it founded itself."""
 
-    def start(self, seeds: Iterable[str], remembered: Iterable[MemberRecord]) -> None:
+    def start(
+        self, seeds: Iterable[str], remembered: Iterable[MemberRecord], is_complete: bool
+    ) -> None:
         """Start looking for the cluster. Found a new one if there is no address to ask."""
         local = self._local
         self._wait, self._is_new = local.settings.seed_interval, not local.claimed
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
+        self._has_all_seeds = is_complete
         for member in remembered:
             if member.name == local.me.name or validation_error(member):
                 continue
@@ -102,6 +107,16 @@ class Joiner:
         spread = local.rng.uniform(0.5, 1)
         local.timers.set((self._exchange,), local.now + spread * local.settings.exchange_interval)
         local.timers.set((self._reconnect,), local.now + spread * local.settings.reconnect_interval)
+
+    def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
+        """Replace the seeds, and ask some new ones at once. The others get their turn later."""
+        local, before = self._local, self._seeds
+        self._seeds = {seed: before.get(seed, "") for seed in seeds if seed != local.me.address}
+        self._has_all_seeds = is_complete
+        new = [seed for seed in self._seeds if seed not in before]
+        for address in local.rng.sample(new, min(SEEDS_AT_ONCE, len(new))):
+            local.effects.append(ExchangeState(address))
+        self._found_if_alone()
 
     def stop(self) -> None:
         """Start no more exchanges."""
@@ -290,7 +305,8 @@ class Joiner:
         """
         is_alone = all(entry.member.has_left for entry in self._table)
         if (
-            not self._seeds
+            self._has_all_seeds
+            and not self._seeds
             and not self._table.remembered
             and is_alone
             and is_first(self._local.me.name)

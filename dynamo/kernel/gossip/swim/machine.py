@@ -167,15 +167,24 @@ class SwimMachine:
 
     # Events that callers pass in.
 
-    def join(self, now: float, seeds: Iterable[str]) -> list[Effect]:
-        """Start looking for the cluster, at `seeds` and at the members known from disk."""
+    def join(self, now: float, seeds: Iterable[str], *, is_complete: bool = True) -> list[Effect]:
+        """Start looking for the cluster, at `seeds` and at the members known from disk.
+
+        `is_complete` is False while a seed's host name is unresolved. No cluster is founded then.
+        """
         assert not self._started, "join must be called only once"
         self._local.now = now
         self._started = True
         self._prober.start()
         self._local.timers.set((self._reap,), now + self._local.settings.tombstone_seconds / 8)
-        self._joiner.start(seeds, self._remembered)
+        self._joiner.start(seeds, self._remembered, is_complete)
         self._remembered = ()
+        return self._leave_call()
+
+    def update_seeds(self, now: float, seeds: Iterable[str], *, is_complete: bool) -> list[Effect]:
+        """Replace the seeds that were given to `join`, and contact some of the new ones."""
+        if self._enter_call(now) and not self._local.is_stopping:
+            self._joiner.update_seeds(seeds, is_complete)
         return self._leave_call()
 
     def receive(self, now: float, sender: str, message: Message) -> list[Effect]:

@@ -1,0 +1,88 @@
+"""Tests of clusters whose only seed is one DNS name with several addresses."""
+
+from __future__ import annotations
+
+from itertools import permutations
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.address import IPv4Address, IPv6Address
+
+from dynamo.kernel.gossip.resolver import KEPT_S
+from dynamo.kernel.gossip.seeds import Seeds
+from dynamo.kernel.settings import Address
+from dynamo.sim.world.reactor import MachineNames
+from tests.support.cluster import CLUSTER_PORT, SECRET, GossipCluster
+
+IPS = {"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3"}
+SEEDS = {"seeds": [f"store.test:{CLUSTER_PORT}"]}
+
+
+@pytest.fixture
+def dns(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The addresses that every host name resolves to."""
+    ips: list[str] = []
+
+    def resolve(self: object, receiver: Any, host: str, port: int, *more: object) -> None:
+        for ip in ips:
+            receiver.addressResolved((IPv6Address if ":" in ip else IPv4Address)("UDP", ip, port))
+        receiver.resolutionComplete()
+
+    monkeypatch.setattr(MachineNames, "resolveHostName", resolve)
+    return ips
+
+
+@pytest.mark.parametrize("order", list(permutations(IPS)), ids="-".join)
+@pytest.mark.parametrize(("pause_s", "secret"), [(0, {}), (0, SECRET["cluster"]), (5, {})])
+def test_nodes_form_one_cluster_in_any_order(
+    dns: list[str], order: tuple[str, ...], pause_s: float, secret: dict[str, Any]
+) -> None:
+    cluster = GossipCluster()
+    dns += IPS.values()
+    for name in order:
+        cluster.start(name, cluster=SEEDS | secret)
+        cluster.pass_time(pause_s)
+    cluster.until(cluster.whole, "one cluster", 15)
+
+
+def test_a_node_founds_no_cluster_while_dns_fails_or_names_other_nodes(dns: list[str]) -> None:
+    cluster = GossipCluster()
+    node = cluster.start("n1", cluster=SEEDS)
+    cluster.pass_time(30)
+    assert "DNS has returned no address for store.test" in node.view.why_not_joined()
+    dns += IPS.values()
+    cluster.pass_time(30)
+    assert node.view.why_not_joined().startswith("No seed has answered")
+
+
+def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
+    cluster = GossipCluster()
+    for name, ip in IPS.items():
+        dns[:] = [ip]
+        node = cluster.start(name, cluster=SEEDS)
+        cluster.pass_time(3)
+        assert node.view.joined
+        assert node.ring() == {name}
+    dns[:] = IPS.values()
+    cluster.until(cluster.whole, "one cluster", 2 * KEPT_S)
+
+
+def test_a_node_starts_if_its_only_seed_is_another_address_of_itself(dns: list[str]) -> None:
+    cluster = GossipCluster()
+    dns.append("10.0.0.9")
+    node = cluster.hosts[f"10.0.0.9:{CLUSTER_PORT}"] = cluster.start("n1", cluster=SEEDS)
+    cluster.until(lambda: node.view.joined, "n1 serves", 5)
+
+
+def test_addresses_of_both_families_follow_dns_and_outlast_its_failure(dns: list[str]) -> None:
+    cluster = GossipCluster()
+    seeds = Seeds([Address("store.test", 1)], cluster.clock, Mock(needs_seeds=False))
+    dns += ["192.0.2.1", "2001:db8::1"]
+    seeds.start()
+    dns.clear()
+    cluster.pass_time(KEPT_S + 1)
+    assert seeds.addresses == ["192.0.2.1:1", "[2001:db8::1]:1"]
+    dns.append("192.0.2.2")
+    cluster.pass_time(KEPT_S)
+    assert seeds.addresses == ["192.0.2.2:1"]
