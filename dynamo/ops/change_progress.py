@@ -11,9 +11,9 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 
 
 def change_progress(kernel: Kernel) -> RingChangeStatus:
-    """Return how far a change of the ring is, as one member has last heard."""
+    """Return how far a change of the ring is, as one member has last heard from those up."""
     view = kernel.cluster.view
-    others = {info.name: info.moved for info in view.peers.infos()}
+    others = {info.name: info.moved for info in view.peers.infos() if view.is_healthy(info.name)}
     return underway({view.name: kernel.background.moving(), **others})
 
 

@@ -38,6 +38,8 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 
+RESUME = "`dynamo doctor` shows how to resume it."
+
 
 class BackgroundTasks:
     """All background tasks of a node, and the runner that steps them after `start`."""
@@ -142,6 +144,11 @@ class BackgroundTasks:
         transfer, now = self.transfer, self._clock.seconds()
         progress = transfer.copy_progress(now)
         whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
+        if self._cluster.view.layout.stage == "coming" and (paused := self.runner.paused):
+            if transfer.name in paused:  # Its last reason may be out of date.
+                whys = [f"The task {transfer.name} is paused. {RESUME}"]
+            elif whys:
+                whys.append(f"It may need a task that is paused: {', '.join(paused)}. {RESUME}")
         told = f"{self._cluster.view.name}: {' '.join(whys)}" if whys else ""
         return TransferReport(tuple(transfer.transfers(now)), progress, told)
 
