@@ -18,7 +18,8 @@ from typing import Any
 import dynamo.node
 import dynamo.sim.run
 from dynamo.sim.node_logs import silence
-from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all, slices
+from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
+from tests.mutants.of_operator import NEED_OPERATOR
 from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
@@ -53,9 +54,10 @@ def main(arguments: list[str] | None = None) -> int:
             kills.append(_told(_play(name)))
         else:
             known = KNOWN[name] if is_usual else ()
-            hunts.append(Hunt(name, tuple(dict.fromkeys((*known, *rest)))))
+            hunts.append(Hunt(name, tuple(dict.fromkeys((*known, *rest))), name in NEED_OPERATOR))
     kills += map(_told, hunt_all(hunts, **how))
-    bad = _sound(tuple(sorted({kill.seed for kill in kills if kill.seed})), how)
+    used = sorted({(kill.seed, kill.name in NEED_OPERATOR) for kill in kills if kill.seed})
+    bad = _sound([Hunt(SOUND, (seed,), has_operator) for seed, has_operator in used], how)
     print(_table(kills))
     found = sum(kill.word == "caught" and kill.seed not in (bad - {0}) for kill in kills)
     print(f"{found} of {len(kills)} mutants were caught.")
@@ -88,11 +90,11 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _sound(seeds: tuple[int, ...], how: dict[str, Any]) -> set[int]:
+def _sound(seeds: list[Hunt], how: dict[str, Any]) -> set[int]:
     """Run the seeds without a mutant, and return those that fail. There should be none."""
     bad: set[int] = set()
     cpu = 0.0
-    for kill in hunt_all(slices(SOUND, seeds, 1), **how):
+    for kill in hunt_all(seeds, **how):
         cpu += kill.cpu
         if kill.word == "caught":
             bad.add(kill.seed)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import resource
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from multiprocessing.connection import Connection, wait
 from typing import Any, Literal
@@ -31,6 +31,8 @@ class Hunt:
     name: str
     """The mutant's name, or `SOUND`."""
     seeds: tuple[int, ...]
+    has_operator: bool = False
+    """True for the seeds of `--operator`."""
 
 
 @attrs.frozen
@@ -54,6 +56,7 @@ class Kill:
 
 def hunt(what: Hunt) -> Kill:
     """Run the seeds one after the other in this process, until one violates an invariant."""
+    from dynamo.sim.operator import plan as operator_plan
     from dynamo.sim.run import plan, run
 
     began = time.process_time()
@@ -65,7 +68,7 @@ def hunt(what: Hunt) -> Kill:
     with fault:
         for tried, seed in enumerate(what.seeds, 1):
             with suppress(Found), stopping_at_the_first() as violations:
-                drawn = plan(seed)
+                drawn = operator_plan.draw(seed) if what.has_operator else plan(seed)
                 run(drawn if needs_readers else attrs.evolve(drawn, readers=()))
             if violations:
                 cpu = time.process_time() - began
@@ -143,8 +146,3 @@ def _child(answer: Connection, what: Hunt, cpu_per_seed: int, do: Callable[[Hunt
         kill = Kill(what.name, "failed", text=f"{type(error).__name__}: {error}")
     answer.send(kill)
     answer.close()
-
-
-def slices(name: str, seeds: Sequence[int], size: int) -> list[Hunt]:
-    """Split the seeds into hunts of `size` seeds, which can run at the same time."""
-    return [Hunt(name, tuple(seeds[at : at + size])) for at in range(0, len(seeds), size)]

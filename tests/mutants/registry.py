@@ -32,6 +32,7 @@ from tests.mutants import (
     of_hints,
     of_hosts,
     of_members,
+    of_operator,
     of_quorums,
     of_records,
     of_rings,
@@ -59,6 +60,7 @@ _MODULES = (
     of_conditions,
     of_codes,
     of_feeds,
+    of_operator,
 )
 
 SITUATIONS = {

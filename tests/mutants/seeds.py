@@ -17,7 +17,10 @@ KNOWN: dict[str, tuple[int, ...]] = {
     "delete-drops-unseen": (1,),
     "dot-counted-from-context": (1,),
     "double-write-forgotten": (1,),
+    "freeing-waits-for-the-ring": (1,),
+    "guard-ignores-unbuilt-fragments": (1,),
     "handoff-to-another": (1,),
+    "health-ignores-the-inventory": (1,),
     "held-copy-unread": (1,),
     "hint-skipped": (1,),
     "latest-for-siblings": (1,),
@@ -39,5 +42,6 @@ KNOWN: dict[str, tuple[int, ...]] = {
     "tombstone-forgotten": (1,),
     "tree-blind-to-context": (1,),
     "tree-out-of-step": (1,),
+    "unreadable-counts-as-absent": (1,),
     "w-minus-one": (1,),
 }

@@ -13,6 +13,7 @@ import pytest
 import dynamo.node
 from dynamo.kernel.model import record
 from dynamo.kernel.quorum import counting
+from tests.mutants.of_operator import NEED_OPERATOR
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
 from tests.mutants.probes import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS, SITUATIONS
@@ -67,7 +68,7 @@ def test_each_mutant_finds_the_text_that_it_changes() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", sorted(MUTANTS.keys() - STORIES.keys()))
+@pytest.mark.parametrize("name", sorted(PROBES.keys() - STORIES.keys()))
 def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
     """Its probe fails only while the mutant is applied."""
     # This import has loaded all modules of a node. A module that is loaded later gets the original.
@@ -94,7 +95,7 @@ def test_a_client_gets_a_wrong_answer_in_the_story_of_a_mutant(name: str) -> Non
 
 def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
     """The number of mutants also shows that none has replaced another of the same name."""
-    assert sorted(PROBES) == sorted(MUTANTS)
+    assert sorted([*PROBES, *NEED_OPERATOR]) == sorted(MUTANTS)
     assert len(MUTANTS) >= 25
     for mutant in MUTANTS.values():
         assert mutant.invariants

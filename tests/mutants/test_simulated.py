@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from tests.mutants.hunt import Hunt, hunt_all
+import pytest
+
+from tests.mutants.hunt import SOUND, Hunt, hunt_all
+from tests.mutants.of_operator import NEED_OPERATOR
+from tests.mutants.registry import MUTANTS
+from tests.mutants.seeds import KNOWN
 
 QUICK = ("dot-counted-from-context", "merge-drops-a-side")
 
@@ -13,3 +18,15 @@ def test_the_first_seed_finds_some_mutants() -> None:
     kills = {kill.name: kill for kill in hunt_all(hunts, jobs=2, cpu_per_seed=60)}
     for name in QUICK:
         assert kills[name].word == "caught", (name, kills[name].text)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", sorted(NEED_OPERATOR))
+def test_a_random_operator_finds_a_mutant(name: str) -> None:
+    """If a change of timing spoils the known seed, another one finds the mutant."""
+    seeds = (*KNOWN[name], *range(1, 61))
+    (kill,) = hunt_all([Hunt(name, seeds, has_operator=True)], jobs=1, cpu_per_seed=60)
+    assert kill.word == "caught", kill.text
+    assert kill.invariant in MUTANTS[name].invariants, kill.text
+    (sound,) = hunt_all([Hunt(SOUND, (kill.seed,), has_operator=True)], jobs=1, cpu_per_seed=120)
+    assert sound.word == "survived", sound.text

@@ -65,7 +65,8 @@ class OperatedCluster:
         return self._rng.choice(self.running_hosts() or self.world.names[:1])
 
     def send(self, host: str, request: bytes) -> Deferred[Response]:
-        return self._http.ask(self.world.address(host), request, seconds=ANSWER_S)
+        is_head = request.startswith(b"HEAD")
+        return self._http.ask(self.world.address(host), request, head=is_head, seconds=ANSWER_S)
 
     def ask(self, host: str, method: str, path: str, body: object = None) -> Response:
         """Send a request with a JSON body, and wait for the answer. Virtual time passes."""

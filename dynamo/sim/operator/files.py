@@ -29,10 +29,9 @@ class File:
     """Unique among all buckets."""
 
     body: bytes
-    state: Literal["uncertain", "stored", "damaged", "deleted", "abandoned"] = "uncertain"
+    state: Literal["uncertain", "stored", "damaged", "deleted"] = "uncertain"
     """It is `uncertain` while its last request is unacknowledged, and `damaged` if injected
-    corruption has destroyed a part of it. It is `abandoned` if only its delete was acknowledged, so
-    that its write may still take effect."""
+    corruption has destroyed a part of it."""
 
     was_damaged: bool = False
     stored_at: float = 0.0
@@ -71,10 +70,12 @@ class Files:
         return file
 
     async def delete(self, file: File) -> None:
-        """Try to delete a file."""
+        """Try to delete a file. Only a delete with its context is sure to cover it."""
+        if not file.context:
+            await self.request("HEAD", file)
         file.state = "uncertain"
-        if (await self.request("DELETE", file)).status in (200, 204):
-            file.state = "deleted" if file.stored_at else "abandoned"
+        if (await self.request("DELETE", file)).status == 204 and file.context:
+            file.state = "deleted"
 
     async def act(self) -> None:
         """Store, read or delete a random file."""
@@ -97,9 +98,10 @@ class Files:
         )
         request = requests.on_object(method.encode(), file.bucket.name, file.key, {}, headers, body)
         answer = await cluster.send(host, request)
-        while answer.stale and method == "GET":
+        while answer.stale and method != "PUT":
             answer = await cluster.send(host, request)
-        file.context = file.context or answer.context
+        if answer.status == 200:
+            file.context = answer.context
         outcome = answer.failed or answer.status
         self.answers[f"{method.lower()} {outcome}"] += 1
         error = answer.body.decode() if answer.status >= 500 else ""

@@ -59,7 +59,10 @@ def draw(seed: int) -> Plan:
     episodes = _Episodes(rng, hosts, list(disks))
     if rng.random() < 0.4:
         episodes.add("fill", hosts, amount=rng.choice((0.0, 0.05, 0.1, 0.3)))
-    for _ in range(rng.randint(2, 4)):
+    has_series = founders >= 3 and rng.random() < 0.3
+    if has_series:
+        episodes.add_series_of_losses()
+    for _ in range(rng.randint(0, 1) if has_series else rng.randint(2, 4)):
         episodes.add_episode()
     return Plan(
         seed=seed,
@@ -113,6 +116,24 @@ class _Episodes:
             self._add_fault(host, disk)
         self.now += rng.choice((0.0, 2.0, 6.0, 12.0))
 
+    def add_series_of_losses(self) -> None:
+        """Give up dead disks or hosts one after the other, mostly while repairs are paused."""
+        rng = self.rng
+        if rng.random() < 0.8:
+            self.add("pause_tasks", self.hosts, UNTIL_FIXED)
+        for host in rng.sample(self.with_disks or self.hosts, len(self.with_disks) or 2):
+            if self.with_disks:
+                self.add("disk_down", [host], UNTIL_FIXED)
+                self.add("disk_replace", [host])
+            else:
+                self._take_host_down(host)
+                self.add("remove", [host])
+            self.now += rng.choice((0.5, 6.0, 15.0, 15.0))
+
+    def _take_host_down(self, host: str) -> None:
+        self.add("host_down", [host], UNTIL_FIXED)
+        self.now += DETECTION_S
+
     def _add_fault(self, host: str, disk: float) -> None:
         rng = self.rng
         if rng.random() < 0.35:
@@ -121,7 +142,7 @@ class _Episodes:
         kind = rng.choice(kinds + ["disk_down"] * (host in self.with_disks))
         seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, 25)))
         if kind == "pause_tasks":
-            self.add(kind, rng.choice(([host], self.hosts, self.hosts)), UNTIL_FIXED, rng.random())
+            self.add(kind, rng.choice(([host], self.hosts, self.hosts)), UNTIL_FIXED)
         elif kind == "fill":
             self.add(kind, [host], amount=rng.uniform(0, 0.2))
         elif kind in ("host_down", "disk_down"):
@@ -139,8 +160,7 @@ class _Episodes:
         kind = rng.choice(kinds + ["leave"] * (count >= 3))
         takes_disk = kind in ("disk_remove", "disk_replace")
         if kind == "remove":
-            self.add("host_down", [host], UNTIL_FIXED)
-            self.now += DETECTION_S
+            self._take_host_down(host)
         elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.2):
             self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk)
         self.add(kind, [f"n{count + 1}" if kind == "join" else host], amount=disk)

@@ -105,8 +105,7 @@ class Remedies:
     def _list_paused(self) -> Iterator[tuple[str, str]]:
         for name in self.cluster.world.running():
             runner = self.cluster.world.node(name).background.runner
-            paused = (task for task in runner.names if runner.status(task).state == "paused")
-            yield from ((host_of(name), task) for task in paused)
+            yield from ((host_of(name), task) for task in runner.paused)
 
     def _list_files_in_the_way(self) -> Iterator[Obstacle]:
         for file in self.files.all:

@@ -15,8 +15,13 @@ from dynamo.sim.operator.cluster import OperatedCluster
 from dynamo.sim.operator.plan import DISK_SIZES, MEMBERS_MAX
 from dynamo.sim.world.plan import PlannedFault
 
-REPAIRS = ("rebuilding", "fragments", "refill", "antientropy", "handoff", "mending")
-OTHER_TASKS = ("transfer", "clearing", "coding", "freeing", "tombstones", "inventory", "scrub")
+PAUSE_ODDS = {
+    "rebuilding": 0.8,
+    **dict.fromkeys(("fragments", "refill", "antientropy", "handoff", "mending"), 0.35),
+    **dict.fromkeys(("transfer", "clearing", "coding", "freeing", "tombstones", "inventory"), 0.12),
+}
+"""The probability that a pause includes each task."""
+
 CODES = ("off", "2+1", "4+1", "2+2", "4+2")
 
 
@@ -88,7 +93,7 @@ class Steps:
 
     def _pause_tasks(self, host: str, step: PlannedFault) -> bool:
         rng = self._dice(step)
-        tasks = [task for task in REPAIRS if rng.random() < 0.5] + [rng.choice(OTHER_TASKS)]
+        tasks = [task for task, odds in PAUSE_ODDS.items() if rng.random() < odds]
         return sum(self._command(host, f"/v1/background/{task}/pause") for task in tasks) > 0
 
     def _scrub(self, host: str, step: PlannedFault) -> bool:

@@ -159,7 +159,7 @@ INVARIANTS: dict[str, Description] = {
     "I26": Description(
         "Kept",
         "No last intact copy is erased. Whatever an operator does without `force` or "
-        "`accept_loss`, the remaining disks can recover every file. A damaged file keeps its record.",
+        "`accept_loss`, every file can still be recovered. A damaged file keeps its record.",
         needs_operator=True,
     ),
     "I27": Description(

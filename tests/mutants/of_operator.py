@@ -1,0 +1,55 @@
+"""Mutants that make an operator's command unsafe. Random seeds of `--operator` find them."""
+
+from __future__ import annotations
+
+from tests.mutants.patch import Edit, Mutant
+
+SURVEY = "dynamo.kernel.redundancy.rules.survey:Survey"
+
+MUTANTS = (
+    Mutant(
+        "unreadable-counts-as-absent",
+        "A transfer gives up chunks after a read error, and the disk that leaves is erased.",
+        ("I26",),
+        (
+            Edit("dynamo.kernel.replica.transfer:fetch_chunk", "if doubt:", "if False:"),
+            Edit(
+                "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_leaving",
+                "return ",
+                "return False and ",
+            ),
+        ),
+    ),
+    Mutant(
+        "guard-ignores-unbuilt-fragments",
+        "A second disk can be given up before the fragments of the first one are rebuilt.",
+        ("I26",),
+        (Edit(f"{SURVEY}._shard_loss", "self._grade_findings(gone)", "()"),),
+    ),
+    Mutant(
+        "freeing-waits-for-the-ring",
+        "Deleted files keep their fragments during a ring change, which waits for that space.",
+        ("I28",),
+        (
+            Edit(
+                "dynamo.kernel.repair.purge_rounds:PurgeRounds.why_waiting",
+                "needs_steady_ring and ",
+                "",
+            ),
+        ),
+    ),
+    Mutant(
+        "health-ignores-the-inventory",
+        "A partition counts as healthy although fragments or chunks are known to be missing.",
+        ("I27",),
+        (
+            Edit(
+                "dynamo.kernel.redundancy.inventory:Inventory._note",
+                "running.findings[finding] = None",
+                "pass",
+            ),
+        ),
+    ),
+)
+
+NEED_OPERATOR = frozenset(mutant.name for mutant in MUTANTS)
