@@ -99,7 +99,16 @@ def is_file(client: NodeClient, place: StoredPath) -> bool:
 
 def has_siblings(client: NodeClient, place: StoredPath) -> bool:
     """Return True if a file has several siblings, as far as the user may read it."""
-    return client.ask("HEAD", place.url, accept=(400, 401, 403, 404)).status == 300
+    try:
+        # This returns no content. Unlike with a HEAD, an error says why.
+        headers = {"If-None-Match": "*"}
+        return client.ask("GET", place.url, headers=headers, accept=(400, 403, 404)).status == 300
+    except Failure as failure:
+        if failure.ends_all:
+            raise
+    # A damaged file cannot be read, but it is listed, and it must be possible to replace it.
+    listed = find_file(client, place)
+    return listed is not None and listed.json()["objects"][0].get("versions", 1) > 1
 
 
 def has_files(client: NodeClient, folder: StoredPath) -> bool:

@@ -42,7 +42,7 @@ _BUFFER_BYTES = 64 * 1024
 """Small parts are sent together. An error before the first write still gets a proper status."""
 
 
-class SiblingInfo(msgspec.Struct):
+class SiblingJson(msgspec.Struct):
     """A concurrent version of a file."""
 
     id: str
@@ -56,18 +56,18 @@ class SiblingInfo(msgspec.Struct):
     """The node that has named the version, and its counter."""
 
 
-class LinkedSibling(SiblingInfo):
+class LinkedSibling(SiblingJson):
     """A sibling with its URL."""
 
     url: str
     """The path of its content. It returns 404 once a write has replaced this sibling."""
 
 
-def list_siblings(versions: tuple[Version, ...]) -> list[SiblingInfo]:
+def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
     """Describe the siblings of a file."""
     names = short_names(version.actor for version in versions)
     return [
-        SiblingInfo(
+        SiblingJson(
             id=version.id,
             node=host_of(node_of(version.actor)),
             modified=timestamp(wall_ms_of(version.stamp)),

@@ -9,7 +9,7 @@ import pytest
 from dynamo.client import Client
 from tests.client.test_library import write_siblings
 from tests.support.processes import free_ports
-from tests.support.scripted_node import ScriptedNode, run_command
+from tests.support.scripted_node import ScriptedNode, problem, run_command
 
 
 @pytest.fixture
@@ -88,3 +88,14 @@ def test_paths_may_begin_with_s3(store: ScriptedNode) -> None:
 def test_wait_does_not_advise_starting_a_node_that_may_be_starting() -> None:
     result = run_command("wait", "--timeout", "1", url=f"127.0.0.1:{free_ports(1)[0]}")
     assert result.stderr.splitlines()[0].endswith("(connection refused). It may still be starting.")
+
+
+def test_a_file_that_cannot_be_read_can_be_replaced(store: ScriptedNode) -> None:
+    store.fill({"f": b"old"})
+    copy, unreadable = ("cp", "-", "photos/f"), problem(503, "quorum_not_met", "No.")
+    store.prepare("GET /v1/buckets/photos/objects/f", unreadable)
+    assert run_command(*copy, url=store.url).exit_code == 0
+    store.prepare("GET /v1/buckets/photos/objects", unreadable)
+    assert "--yes skips the check" in run_command(*copy, url=store.url).stderr
+    assert run_command(*copy, "--yes", url=store.url, input="new").exit_code == 0
+    assert store.files() == {"f": b"new"}

@@ -85,7 +85,7 @@ def _copy_all(
     # A script that copies one sibling onto its own file has chosen to discard the others.
     is_choice = version and [*map(read_place, sources)] == [read_place(target)]
     is_agreed = yes or (is_choice and not sys.stdin.isatty())
-    if not is_agreed and (found := plan.targets_with_siblings()):
+    if not is_agreed and (found := _find_siblings(plan)):
         confirm(
             f"Overwrite all siblings (concurrent versions) of {names([*map(str, found)])}?", yes
         )
@@ -98,6 +98,18 @@ def _copy_all(
             Thread(target=copy.count_all, daemon=True).start()
         work_on(plan.items(), copy.begin_thread, 1 if plan.is_single else FILES_AT_ONCE)
     copy.conclude()
+
+
+def _find_siblings(plan: CopyPlan) -> list[StoredPath]:
+    try:
+        return plan.targets_with_siblings()
+    except Failure as failure:
+        if failure.code != "quorum_not_met":
+            raise
+        text = (
+            f"The target cannot be checked for siblings. {failure.message} --yes skips the check."
+        )
+        raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
 
 
 class _Copy:

@@ -45,7 +45,7 @@ from dynamo.rest.parameters import (
 from dynamo.rest.siblings import (
     MIXED,
     SIBLING_COUNT,
-    SiblingInfo,
+    SiblingJson,
     is_multipart_preferred,
     list_siblings,
     serve_multipart,
@@ -80,7 +80,7 @@ class _StoredFile(msgspec.Struct):
 class _Siblings(msgspec.Struct):
     """The concurrent versions of a file, the newest first."""
 
-    versions: list[SiblingInfo]
+    versions: list[SiblingJson]
     context: str
     """A write with this as its `X-Dynamo-Context` replaces all of them."""
 
