@@ -15,7 +15,7 @@ import pytest_twisted
 
 from dynamo.kernel.storage.disk.disk import HELD_BYTES
 from tests.support.prerequisites import require
-from tests.support.processes import START_S, Cluster, gather, until
+from tests.support.processes import ASK_S, START_S, Cluster, gather, until
 
 pytestmark = pytest.mark.live
 
@@ -70,7 +70,7 @@ async def test_a_node_without_seeds_works_alone_at_once(tmp_path: Path) -> None:
 
 def send_half(port: int, path: str, body: bytes) -> socket.socket:
     """Send a PUT with half of its body. Return the connection."""
-    connection = socket.create_connection(("127.0.0.1", port), timeout=20)
+    connection = socket.create_connection(("127.0.0.1", port), timeout=ASK_S)
     head = f"PUT {path} HTTP/1.1\r\nHost: n1\r\nContent-Length: {len(body)}\r\n\r\n"
     connection.sendall(head.encode() + body[: len(body) // 2])
     return connection
@@ -94,7 +94,7 @@ async def test_after_sigterm_a_node_finishes_running_uploads_and_downloads(tmp_p
         await cluster.ask("n1", "PUT", "/v1/buckets/b")
         await cluster.ask("n1", "PUT", "/v1/buckets/b/objects/down", body)
         upload = send_half(node.api, "/v1/buckets/b/objects/up", body)
-        download = socket.create_connection(("127.0.0.1", node.api), timeout=20)
+        download = socket.create_connection(("127.0.0.1", node.api), timeout=ASK_S)
         request = (
             b"GET /v1/buckets/b/objects/down HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"
         )

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_twisted
 
-from tests.support.processes import NO_TIMEOUT, Cluster, until
+from tests.support.processes import ASK_S, NO_TIMEOUT, Cluster, until
 
 pytestmark = pytest.mark.live
 
@@ -55,7 +55,9 @@ async def test_a_download_continues_when_the_replica_it_comes_from_dies(cluster:
     # If an owner was late, n1 is its fallback until the handoff.
     await until(held_by_its_owners_alone, "only the owners hold it")
     for holder in holders:
-        with socket.create_connection(("127.0.0.1", cluster["n1"].api), timeout=20) as connection:
+        with socket.create_connection(
+            ("127.0.0.1", cluster["n1"].api), timeout=ASK_S
+        ) as connection:
             request = f"GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"
             connection.sendall(request.encode())
             got = bytearray(connection.recv(MIB))

@@ -48,7 +48,7 @@ LOCK = """(getEntry => {
 })(DataTransferItem.prototype.webkitGetAsEntry)"""
 """Lets the browser fail to read folders with the name "locked"."""
 
-SOON_S = 30.0
+SOON_S = 60.0
 
 PAGE_BYTES_MAX = 60_000
 

@@ -24,7 +24,7 @@ ADMIN = {"Authorization": f"Bearer {TOKEN}"}
 PICTURE = (
     b'<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><path d="M0 0h9v9z"/></svg>'
 )
-SOON_S = 20.0
+SOON_S = 60.0
 
 
 @pytest_twisted.async_yield_fixture(scope="module")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import pytest_twisted
 
-from tests.support.processes import TWISTD, Cluster
+from tests.support.processes import ASK_S, TWISTD, Cluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux", "prlimit")]
 
@@ -57,7 +57,9 @@ class Crowd:
     def __init__(self, stack: ExitStack, port: int, count: int) -> None:
         self.clients = []
         for _ in range(count):
-            client = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))
+            client = stack.enter_context(
+                socket.create_connection(("127.0.0.1", port), timeout=ASK_S)
+            )
             client.setblocking(False)
             self.clients.append(client)
 

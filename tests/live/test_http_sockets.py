@@ -11,7 +11,7 @@ import pytest
 import pytest_twisted
 
 from tests.support.http import Response, multipart, read_responses, request_bytes
-from tests.support.processes import Cluster
+from tests.support.processes import ASK_S, Cluster
 
 pytestmark = pytest.mark.live
 
@@ -40,7 +40,7 @@ LAST = {"Connection": "close"}
 
 
 def dial(port: int) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", port), timeout=10)
+    return socket.create_connection(("127.0.0.1", port), timeout=ASK_S)
 
 
 def read_all(client: socket.socket, step: int = 1 << 20) -> list[Response]:

@@ -25,7 +25,7 @@ from dynamo.kernel.gossip.datagram_codec import SEALED
 from dynamo.kernel.wire.request_signing import HEADER, TIME, Signer
 from tests.live.test_cluster_ends import running
 from tests.live.test_gossip import metric
-from tests.support.processes import Cluster, gather, until
+from tests.support.processes import ASK_S, Cluster, gather, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 reactor: Any = global_reactor
@@ -192,7 +192,7 @@ async def test_a_stranger_at_the_address_of_a_dead_node_gets_and_changes_nothing
         signed = {HEADER.decode(): signature.decode()}
         assert (await cluster.client.ask("GET", url, headers=signed)).status == 401
         with socket.create_connection((host, port)) as replay:
-            replay.settimeout(5)
+            replay.settimeout(ASK_S)
             with suppress(ConnectionResetError):
                 replay.sendall(impostor.heard[0] * 2)
                 assert b"HTTP" not in replay.recv(65536)

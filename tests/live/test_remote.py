@@ -12,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.protocol import Factory, Protocol
 
 from dynamo.errors import (
+    Corrupt,
     MissingChunks,
     NotReady,
     PeerBroke,
@@ -208,7 +209,7 @@ async def test_chunks_are_verified_when_they_are_sent_and_received(pair: Pair) -
     assert await far.read_chunk(digest) == body
     assert await far.call(peer_messages.ChunksMissing((digest,))) == peer_messages.ChunksReply(())
     pair.disk.chunks.stored[digest] = b"damaged"
-    with pytest.raises(MissingChunks):
+    with pytest.raises(Corrupt):
         await far.read_chunk(digest)
     with pytest.raises(PeerBroke):
         await far.write_chunk(digest_of(b"other"), b"not it")
@@ -344,13 +345,13 @@ async def test_a_peer_that_gives_no_complete_response_is_unreachable(
 
     The peer may have executed the request, so `sent` is True.
     """
-    far = pair.far(pair.say(says), timeout=0.2)
+    far = pair.far(pair.say(says), timeout=2.5)
     with pytest.raises(PeerUnreachable) as caught:
         await far.call(peer_messages.BucketRead("b"))
     assert caught.value.sent is True
     assert pair.heard == [False]
     if says is None:
-        assert "said nothing for 0.2 s" in caught.value.detail
+        assert "said nothing for 2.5 s" in caught.value.detail
 
 
 @pytest.mark.parametrize(

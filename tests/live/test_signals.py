@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from tests.support.processes import ROOT, TWISTD, Cluster, Process, until
+from tests.support.processes import ASK_S, ROOT, TWISTD, Cluster, Process, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -36,7 +36,7 @@ def begun_upload(node: Process) -> socket.socket:
 
     The node has begun with it. A node that stops closes connections whose request it has not read.
     """
-    upload = socket.create_connection(("127.0.0.1", node.api), timeout=20)
+    upload = socket.create_connection(("127.0.0.1", node.api), timeout=ASK_S)
     head = f"PUT /v1/buckets/b/objects/k HTTP/1.1\r\nHost: n1\r\nContent-Length: {len(BODY)}\r\n"
     upload.sendall(head.encode() + b"Connection: close\r\nExpect: 100-continue\r\n\r\n")
     assert upload.recv(1000) == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -134,7 +134,7 @@ async def test_a_node_keeps_running_when_its_standard_output_is_closed(
         await until(ready, "the node is ready")
         assert (await cluster.ask("n1", "PUT", "/v1/buckets/b")).status == 201
         process.terminate()
-        assert process.wait(timeout=20) in (0, -signal.SIGTERM)
+        assert process.wait(timeout=ASK_S) in (0, -signal.SIGTERM)
         assert process.stderr.read() == b""
     finally:
         process.kill()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from tests.support.processes import ROOT, Answer, Cluster, until
+from tests.support.processes import ASK_S, ROOT, Answer, Cluster, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -47,7 +47,7 @@ async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(
         answer.read()
         return answer.will_close
 
-    kept = HTTPConnection("127.0.0.1", cluster["n1"].api, timeout=20)
+    kept = HTTPConnection("127.0.0.1", cluster["n1"].api, timeout=ASK_S)
     try:
         await cluster.start()
         await cluster.ask("n1", "PUT", "/v1/buckets/b")
@@ -75,4 +75,4 @@ def test_the_first_process_of_a_container_ends_although_it_starts_or_hangs(
     if not shutil.which("unshare") or subprocess.run([*AS_INIT, "true"], check=False).returncode:
         pytest.skip("This system gives no namespace for process ids.")
     command = [*AS_INIT, sys.executable, "-c", HANG.format(name=sent)]
-    assert subprocess.run(command, cwd=ROOT, check=False, timeout=30).returncode == status
+    assert subprocess.run(command, cwd=ROOT, check=False, timeout=ASK_S).returncode == status

@@ -26,6 +26,8 @@ TEXT = NOISE.hex().encode()[:SIZE]
 
 T = TypeVar("T")
 
+pytestmark = pytest.mark.skipif(not chunk_files.HAS_ZSTD, reason="zstd is not installed")
+
 both_forms = pytest.mark.parametrize("data", [NOISE, TEXT], ids=["plain", "compressed"])
 
 

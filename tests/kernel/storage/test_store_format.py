@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.storage.state.store_format import FORMATS, format_of, raise_format
@@ -81,7 +82,7 @@ def test_a_node_that_may_compress_raises_its_format_only_when_it_does(compress: 
     node = cluster.start("n1", node={"compress": compress})
     assert format_of(node.engine.view()) <= 3
     before_compressing = node.chunks.before_compressing
-    assert (before_compressing is not None) is compress
+    assert (before_compressing is not None) is (compress and HAS_ZSTD)
     if before_compressing is not None:
         cluster.wait(before_compressing())
         assert format_of(node.engine.view()) == 8
