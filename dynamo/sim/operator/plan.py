@@ -37,6 +37,9 @@ KINDS = {
 CHUNK_BYTES = 8192
 """Large enough that chunks, and not rows, fill a disk."""
 
+SHAPES = {(1, 1): 5, (2, 1): 2, (3, 2): 5, (3, 3): 1, (4, 0): 5, (5, 0): 2}
+"""The weight of each kind of cluster, by its number of hosts and of hosts with disks."""
+
 MEMBERS_MAX = 5
 DISK_SIZES = (SIZE_MIN, SIZE_MIN, 2 * SIZE_MIN)
 
@@ -50,7 +53,7 @@ DETECTION_S = 9.0
 def draw(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = Random(f"{seed}:operator")
-    founders, with_disks = rng.choice(((1, 1), (2, 1), (3, 2), (3, 3), (4, 0), (4, 0), (5, 0)))
+    founders, with_disks = rng.choices(list(SHAPES), list(SHAPES.values()))[0]
     hosts = [f"n{number}" for number in range(1, founders + 1)]
     disks = {
         host: (0, *rng.choices(DISK_SIZES, k=rng.choice((2, 3) if founders < 3 else (1, 1, 2))))
@@ -59,10 +62,10 @@ def draw(seed: int) -> Plan:
     episodes = _Episodes(rng, hosts, list(disks))
     if rng.random() < 0.4:
         episodes.add("fill", hosts, amount=rng.choice((0.0, 0.05, 0.1, 0.3)))
-    has_series = founders >= 3 and rng.random() < 0.3
+    has_series = (with_disks > 1 or founders > 4) and rng.random() < 0.5
     if has_series:
         episodes.add_series_of_losses()
-    for _ in range(rng.randint(0, 1) if has_series else rng.randint(2, 4)):
+    for _ in range(rng.randint(0, 1) if has_series else rng.randint(2, 3)):
         episodes.add_episode()
     return Plan(
         seed=seed,
@@ -163,6 +166,8 @@ class _Episodes:
             self._take_host_down(host)
         elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.2):
             self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk)
+        elif (takes_disk or kind == "leave") and rng.random() < 0.4:
+            self.add("read_errors", [host], UNTIL_FIXED, disk)
         self.add(kind, [f"n{count + 1}" if kind == "join" else host], amount=disk)
         if (takes_disk or kind == "leave") and rng.random() < 0.15:
             self.add("disk_keep" if takes_disk else "cancel", [host])
