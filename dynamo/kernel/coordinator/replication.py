@@ -308,7 +308,9 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         """
         replication = self._replication
         if self._is_stored:
-            replication.records.store_hint(owner, *self._record_id).addErrback(_not_hinted, owner)
+            is_delete = self._merge.record.is_tombstone()
+            stored = replication.records.store_hint(owner, *self._record_id, is_delete=is_delete)
+            stored.addErrback(_not_hinted, owner)
         elif not self.acks:
             self._unhinted.append(owner)
         elif owner not in self.acks:

@@ -7,8 +7,10 @@ version, the node sends it the record and compares again. It deletes a record on
 has it and has verified its chunks, and if it did not change since it was compared. Owners that are
 down are waited for.
 
-Nothing is deleted while the ring changes, because this node may soon own the records again. A
-change that begins ends the work in progress. A step counts as a request in progress until its
+While a ring is pending, only partitions that this node owns in neither ring are cleaned up, because
+the change may be waiting for their space. Nothing is deleted while the old ring drains.
+
+A new layout ends the work in progress. A step counts as a request in progress until its
 deletions are on disk. So they are complete before this node reports that it uses the new layout,
 and before it compares what it has to copy for that layout.
 """
@@ -170,18 +172,30 @@ class Cleanup(Task):
             self._work.clear()
             self._owned.clear()
             self._note("")
-        steady = layout.stage == "steady" and layout.in_ring(view.name)
-        return steady and self.context.records.merkle_index.is_complete
+        is_allowed = layout.stage != "going" and layout.in_ring(view.name)
+        return is_allowed and self.context.records.merkle_index.is_complete
+
+    def _keepers(self, partition: int, copies: int) -> tuple[str, ...]:
+        """Return the members that must have a record before it is deleted here, or () if this node
+        has to keep the partition. If an owner leaves the ring, the pending owners need it too."""
+        view = self.context.view
+        owners, pending = view.ring.owners(partition, copies), view.second_ring or view.ring
+        future = pending.owners(partition, copies)
+        live = [name for name in owners if name not in view.layout.removed]
+        if not live or view.name in (*owners, *future):
+            return ()
+        is_stable = all(map(pending.has_member, owners))
+        return owners if is_stable else tuple(dict.fromkeys([*live, *future]))
 
     def _find(self) -> bool:
         """Look for partitions to clean up, if anything was written since the last search."""
-        records, view = self.context.records, self.context.view
+        records = self.context.records
         commits = records.committer.commits
         if commits == self._commits and not self.waits_for:
             return False
         self._commits = commits
         for copies, partition in sorted(records.merkle_index.trees() - self._owned):
-            if view.name in view.ring.owners(partition, copies):
+            if not self._keepers(partition, copies):
                 self._owned.add((copies, partition))
             else:
                 leaves = records.merkle_index.leaves(copies, partition)
@@ -199,7 +213,9 @@ class Cleanup(Task):
         """Clean up the next keys of a partition. Return True if it has more."""
         leaves = work.leaves[: self._leaves]
         mine, horizon = self.context.trees.listing(work.copies, work.partition, leaves, work.after)
-        owners = self.context.view.ring.owners(work.partition, work.copies)
+        owners = self._keepers(work.partition, work.copies)
+        if not owners:
+            raise CleanupStopped("The ring has changed.")
         if mine:
             self._require(owners)
             self._learn(len(mine), len(leaves))

@@ -144,7 +144,7 @@ class DiskRecovery(Task):
             else:
                 found[HERE].add(pair[1])
         self._has_the_rest = not (found[AWAY] or found[HERE])
-        if not self.puller.has_room:
+        if not self.puller.state.has_room:
             return NO_ROOM
         told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
         sources = f"This node still has to recover data from {'; and from '.join(told)}."

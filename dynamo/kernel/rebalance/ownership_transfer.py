@@ -264,9 +264,10 @@ class OwnershipTransfer(Task):
         state, view = self.puller.state, self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
         present = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
-        if self._expected == (copy_counts, present):
+        case = (copy_counts, present, len(self.puller.needs_all_owners))
+        if self._expected == case:
             return
-        self._expected, self._taken = (copy_counts, present), state.version
+        self._expected, self._taken = case, state.version
         self._needs = pull_requirements(
             view.ring,
             coming,
@@ -275,6 +276,7 @@ class OwnershipTransfer(Task):
             removed=view.layout.removed,
             there=lambda name: name in present,
             taken=state.is_complete,
+            needs_all_owners=self.puller.needs_all_owners,
         )
         state.expect(self._needs.pairs)
         state.sample(self.puller.clock.seconds())
@@ -299,7 +301,7 @@ class OwnershipTransfer(Task):
                     "get the files of a bucket that has more copies now. Its partitions are copied "
                     "then."
                 )
-            if not self.puller.has_room:
+            if not self.puller.state.has_room:
                 return NO_ROOM
             if blocked := self.puller.why_blocked():
                 return blocked

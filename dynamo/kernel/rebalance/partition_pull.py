@@ -102,8 +102,8 @@ class PartitionPuller:
     pace: Pace = attrs.field(init=False)
     """Set by the task that runs this worker."""
 
-    has_room: bool = True
-    """False if the disk of this node was full when it last copied something."""
+    needs_all_owners: set[tuple[int, int]] = attrs.field(factory=set)
+    """The partitions, each with its number of copies, of which a source was incomplete."""
 
     _told: int = -1
     """The tenths of the work whose end was logged last. Below 0, not even the beginning was."""
@@ -186,6 +186,7 @@ class PartitionPuller:
         self._queue.clear()
         self._underway = []
         self._unready.clear()
+        self.needs_all_owners.clear()
         self._blockers.clear()
 
     def restart_log(self) -> None:
@@ -297,11 +298,13 @@ class PartitionPuller:
             tuple(partitions),
             tuple(mine),
             not self.moves,
+            takes_incomplete=self.moves,
         )
-        roots = await self.context.ask_roots(peer, op)
+        reply = await self.context.ask_roots(peer, op)
         if peer not in self.sources.copied:
             return  # The work began anew meanwhile.
-        for partition, theirs in zip(partitions, roots, strict=True):
+        self.needs_all_owners.update((partition, copies) for partition in reply.incomplete)
+        for partition, theirs in zip(partitions, reply.roots, strict=True):
             here = records.merkle_index.root(copies, partition)
             if not theirs:
                 self._unready.add((partition, peer, copies))
@@ -325,9 +328,9 @@ class PartitionPuller:
         with self.context.records.in_flight.work():
             try:
                 done = await pull.step(self.clock.seconds())
-                self.has_room = self.has_room or pull.done > 0
+                self.state.has_room = self.state.has_room or pull.done > 0
             except DynamoError as error:
-                self.has_room = not isinstance(error, StorageFull)
+                self.state.has_room = not isinstance(error, StorageFull)
                 self._hold(pull.peer, error)
                 return
             except CancelledError:

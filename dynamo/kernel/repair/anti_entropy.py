@@ -274,7 +274,7 @@ class AntiEntropy(Task):
             basis=basis,
             unrepaired=unrepaired,
         )
-        roots = await self.context.ask_roots(peer, op)
+        roots = (await self.context.ask_roots(peer, op)).roots
         outcome: dict[int, bool | None] = {}
         for partition, theirs in zip(partitions, roots, strict=True):
             # Read the root again: writes may have changed it while the request was on its way.

@@ -106,12 +106,12 @@ class RepairContext:
             raise PeerBroke(peer, f"did not answer with {what}")
         return reply
 
-    async def ask_roots(self, peer: str, op: TreeRoots) -> tuple[bytes, ...]:
+    async def ask_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:
         """Return a member's root of each partition that `op` names."""
         reply = await self.view.replica(peer).call(op)
         if not isinstance(reply, TreeRootsReply) or len(reply.roots) != len(op.partitions):
             raise PeerBroke(peer, "did not answer with one root for each partition")
-        return reply.roots
+        return reply
 
 
 @attrs.define(eq=False)

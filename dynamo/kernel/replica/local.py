@@ -167,8 +167,7 @@ class LocalReplica:
         uses = self._records.uses
         self._records.free(uses.end_upload([digest], upload))
         if failure.check(StorageFull):
-            # Free disk space matters more now than the chunks that slow downloads still need.
-            self._records.free(uses.give_up(len(uses)))
+            self._records.free(uses.note_full())
         return failure
 
     def _unread(self, failure: Failure, digest: bytes) -> Failure:

@@ -159,6 +159,12 @@ class ReadDependencies:
             return True
         return bool(self._expected(self.state.owners_with_missed_writes(partition, copies, owners)))
 
+    def is_recovery_stalled(self, pair: Pair) -> bool:
+        """Return True if this node lacks only what the partition's other owners have, and is too
+        full to copy it. A new owner must not wait for that, since it may bring the free space."""
+        is_owner = self.view.name in self.view.ring.owners(pair[0], pair[2])
+        return not self.state.has_room and is_owner and not self._lacks_files(pair)
+
     def _lacks_files(self, pair: Pair) -> bool:
         """Return True if the pair's other member pulls the partition for a new ring, and this node
         may lack an acknowledged write, because it owns the partition only since a bucket has more

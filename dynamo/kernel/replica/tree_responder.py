@@ -116,7 +116,7 @@ class TreeResponder:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
-        roots = []
+        roots, incomplete = [], []
         if op.basis and op.basis != self.basis():
             return _no_roots(op)
         for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
@@ -124,13 +124,16 @@ class TreeResponder:
             pair = (partition, op.sender, op.copies)
             # While this node copies its lost data back, its root would only show what is missing.
             known = op.refills or not self.read_dependencies.is_pair_recovering(pair)
+            if not known and op.takes_incomplete:
+                known = self.read_dependencies.is_recovery_stalled(pair)
+                incomplete += [partition] * known
             mine = self.merkle_index.root(op.copies, partition) if known else b""
             roots.append(mine)
             if mine and theirs:
                 self.note_comparison(pair, mine == theirs, op.basis)
                 if op.unrepaired and mine != theirs:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
-        return peer_messages.TreeRootsReply(tuple(roots))
+        return peer_messages.TreeRootsReply(tuple(roots), tuple(incomplete))
 
     def _level(self, op: peer_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape

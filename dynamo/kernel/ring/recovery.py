@@ -148,6 +148,8 @@ class RecoveryProgress:
         """Keys received so far."""
         self.seconds_left: Callable[[], float | None] = lambda: None
         """Returns the expected time until all pairs are complete, None if unknown."""
+        self.has_room = True
+        """False if the disk of this node was full when it last copied something."""
         self.waits_for = ""
         """Sentences that say what the recovery waits for, "" if it can continue."""
 

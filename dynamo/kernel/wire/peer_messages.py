@@ -329,6 +329,9 @@ class TreeRoots(PeerRequest, frozen=True, tag=12):
     """Number of keys that still differ after a repair by the sender, because no member has their
     content. All others were equal."""
 
+    takes_incomplete: bool = False
+    """True if the sender is a new owner that heeds `TreeRootsReply.incomplete`."""
+
 
 class TreeLevel(PeerRequest, frozen=True, tag=13):
     """Ask for the hashes of the children of these nodes. The root has level 0."""
@@ -497,6 +500,10 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
 
     roots: tuple[bytes, ...]
     """The peer's root of each partition, b"" if it is not known yet."""
+
+    incomplete: tuple[int, ...] = ()
+    """The partitions that the peer cannot recover, because its disk is full. The sender has to pull
+    them from every other owner too."""
 
 
 class TreeLevelReply(PeerReply, frozen=True, tag=10):

@@ -61,6 +61,9 @@ class FragmentChecks:
     spare: dict[bytes, int] = attrs.field(factory=dict)
     """The lowest m of each bucket that has ever had a code, by the bucket's id."""
 
+    removed: tuple[str, ...] = ()
+    """The members that are being removed. A purge of fragments does not wait for them."""
+
     def note_bucket(self, bucket: Bucket) -> None:
         if m := setting_of(bucket.properties).m:
             self.spare[bucket.bucket_id] = min(m, self.spare.get(bucket.bucket_id, m))
@@ -77,6 +80,8 @@ class FragmentChecks:
                 fragment = self._add(name, mirror, row, new)
                 if risk := chunks_at_risk(self.registry.drives[name], set(fragment.own_chunks)):
                     self.registry.broken("I25", f"{name} stored a fragment, but {risk}")
+            elif old is not None and self._is_given_up(content_of(row, old)):
+                self.revived.add(content_of(row, old))
             elif old is not None:
                 self._check(content_of(row, old), f"{name} has freed a fragment")
         for row in (*changes.get("records", ()), *changes.get("held", ())):
@@ -118,6 +123,15 @@ class FragmentChecks:
             _is_readable({(k, index) for name, k, index in places if host_of(name) not in lost})
             for lost in combinations(hosts, losses)
         )
+
+    def _is_given_up(self, content: RowContent) -> bool:
+        """Return True if only removed members have a content, and another knows what followed."""
+        if not (self.removed and self.is_coded(content)):
+            return False
+        mirrors = self.registry.mirrors
+        records = [mirrors[name].known(content[0]) for name in mirrors if name not in self.removed]
+        contents = [content_id(v.chunks) for record in records for v in record.versions]
+        return content[1] not in contents and any(record.has_history() for record in records)
 
     def _add(self, name: str, mirror: Mirror, row: bytes, data: bytes) -> Fragment:
         new = mirror.fragments[row] = FRAGMENT.decode(row, data)

@@ -105,6 +105,7 @@ class RingChecks:
             ring = self._ring(layout.next_members)
             for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
                 self.live.broken("I20", text)
+        self._registry.coded.removed = layout.removed
         if before.stage != "steady":
             self._look_at(before)
             self.moving.followed(before, layout, self._unseen, waited_s)
@@ -362,26 +363,28 @@ class RingChecks:
     def cleared(self, drive: str, row: bytes, old: Record) -> bool:
         """Return True if a drive may drop a record because other nodes own it.
 
-        The steady layout on the same drive decides. Its node must not own the key, and every owner
+        The layout on the same drive decides. Its node must own the key in neither ring. If an owner
+        leaves, the pending owners count too, and a removed one does not. Every owner
         must know all that the record knows. If an owner's row is corrupt, the data from before the
         damage counts, because the owner will repair the row.
 
         A cleanup that is in progress when the next layout arrives may end under the old one, until
         the node uses the next one.
         """
-        registry, layout = self._registry, self._held.get(drive, NONE)
-        node = self.world.hosts[drive].node
-        if (
-            layout.second_members
-            and node is not None
-            and node.view.layouts.acked_version < layout.version
-        ):
-            layout = self._before.get(drive, NONE)
-        if layout.stage != "steady" or not layout.version:
+        layouts, node = [self._held.get(drive, NONE)], self.world.hosts[drive].node
+        if node is not None and node.view.layouts.acked_version < layouts[0].version:
+            layouts.append(self._before.get(drive, NONE))
+        return any(self._is_cleared_under(layout, drive, row, old) for layout in layouts)
+
+    def _is_cleared_under(self, layout: Layout, drive: str, row: bytes, old: Record) -> bool:
+        if layout.stage == "going" or not layout.version:
             return False
-        owners = self.owners_by(layout.members, row)
-        if not owners or drive in owners:
+        registry, owners = self._registry, list(self.owners_by(layout.members, row))
+        pending = self.owners_by(layout.next_members, row)
+        if not owners or drive in (*owners, *pending):
             return False
+        if any(layout.role(owner) == "leaving" for owner in owners):
+            owners = [owner for owner in (*owners, *pending) if owner not in layout.removed]
         for owner in owners:
             mirror = registry.mirrors.get(owner)
             known = mirror.known(row).merge(mirror.seems(row)) if mirror is not None else EMPTY

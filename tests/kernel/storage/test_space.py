@@ -11,6 +11,7 @@ from dynamo.errors import StorageFull
 from dynamo.kernel.storage.disk import chunks as chunk_store
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_here
+from tests.support.cluster import TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now
 
 
@@ -46,3 +47,15 @@ def test_a_full_disk_takes_the_deletes_that_it_has_missed() -> None:
     with pytest.raises(StorageFull):
         now(disk.records.merge_all(many, is_pulled=True))
     assert not disk.chunks.stored
+
+
+def test_half_a_copy_on_a_full_disk_is_freed_although_other_copies_keep_coming() -> None:
+    cluster = TestCluster(1)
+    node = cluster.nodes["n1"]
+    node.chunks.bytes_max, write = 5, node.view.replica("n1").write_chunk
+    cluster.wait(write(digest_of(b"first"), b"first"))
+    for _ in range(10):
+        with pytest.raises(StorageFull):
+            cluster.wait(write(digest_of(b"second"), b"second"))
+        cluster.pass_time(10)
+    assert node.chunks.bytes_used() == 0

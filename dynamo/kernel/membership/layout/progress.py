@@ -268,14 +268,17 @@ class LayoutProgress:
         """Return True if a member has stored this layout although its disk is full, and the switch
         need not wait for it to get free space.
 
-        That is so if it has all its data. It is also so if the change adds capacity and takes no
-        live replica away: the member can free space only after the switch, and catches up then.
+        That is so if it has all its data. It is also so in a join or the removal of a dead member,
+        unless a live one leaves. Freeing space may depend on the switch, so it catches up later.
         """
         if self._host.blocker(name) != DISK_BLOCKER or self.acked_layout(name) < layout.version:
             return False
-        names = layout.names()
-        grows = not all(map(layout.in_ring, names)) and not any(map(layout.leaves_by_itself, names))
-        return grows or self.synced_layout(name) >= layout.version
+        if self.synced_layout(name) >= layout.version:
+            return True
+        changed = [each for each in layout.names() if layout.role(each) != "active"]
+        leaving = (each for each in changed if layout.role(each) == "leaving")
+        are_dead = all(each in layout.removed and not self.is_running(each) for each in leaving)
+        return bool(changed) and are_dead and self._overdue == layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if no member lacks anything for the next step."""
@@ -289,6 +292,8 @@ class LayoutProgress:
         if layout.role(name) == "joining":
             # Nobody needs its data, so it would only take copies away if it cannot keep them.
             there = there and not self._host.blocker(name)
+        elif name == self._me and self._follows_while_full(layout, name):
+            return ""  # Otherwise each full member would wait for itself, and none would propose.
         uses, synced = self.acked_layout(name), self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 

@@ -157,13 +157,15 @@ def pull_requirements(
     removed: Collection[str],
     there: Callable[[str], bool],
     taken: Callable[[Pair], bool],
+    needs_all_owners: Collection[tuple[int, int]] = (),
 ) -> PullRequirements:
     """Return what `me` has to pull before the ring changes.
 
     `removed` has the members that are gone for good if they are down. `there(name)` is True unless
     the member is known to be down. `taken(pair)` is True if that owner's data has been pulled
     already. Then it does not matter if the owner is still up. If too few owners are up, the missing
-    ones are included, so that the node waits for them.
+    ones are included, so that the node waits for them. No majority is enough for the partitions in
+    `needs_all_owners`, because one of their sources is incomplete.
     """
     pairs: list[Pair] = []
     waiting: dict[int, set[str]] = {}
@@ -174,6 +176,7 @@ def pull_requirements(
         counted = len(sources) + len(absent)
         # Fewer owners than a majority may all lack an acknowledged write.
         short = counted > 0 and len(sources) < majority(counted)
+        short |= bool(absent) and (partition, copies) in needs_all_owners
         if short:
             waiting.setdefault(partition, set()).update(absent)
         wanted = [o for o in owners if o in sources or (short and o in absent)]

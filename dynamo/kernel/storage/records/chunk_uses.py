@@ -33,6 +33,9 @@ UPLOADED_MAX = 100_000
 OWN_WORK = b"own work "
 """The beginning of the names of uploads that a node makes for itself, and no client."""
 
+STALLED = OWN_WORK + b"stalled"
+"""The upload that takes over the unfinished copies on a full disk. Nothing renews it."""
+
 SILENT_LOOKS = 4
 """Calls of `ChunkUses.expire` in a row that an upload may be silent for. Calls are counted, and not
 seconds, so that a pause of this process ends no upload."""
@@ -112,7 +115,21 @@ class ChunkUses:
 
     def is_copied(self, digest: bytes) -> bool:
         """Return True if the chunk is a copy from another member whose record has not come."""
-        return b"" in self._uploads.get(digest, ())
+        uploads = self._uploads.get(digest, ())
+        return b"" in uploads or STALLED in uploads
+
+    def note_full(self) -> list[bytes]:
+        """Note that the disk is full. Return the chunks to free, or to `keep` if still in use.
+
+        Slow downloads lose their chunks at once. Unfinished copies from other members expire,
+        because their files may be deleted before there is space. Their sources still have them.
+        """
+        copied = [digest for digest, uploads in self._uploads.items() if b"" in uploads]
+        for digest in copied:
+            self._upload_uses += STALLED not in self._uploads[digest]
+            self._uploads[digest][STALLED] = None
+            self._end(digest, b"")
+        return copied + self._give_up([d for d in self._kept if not self.is_copied(d)])
 
     def renew_reader(self, reader: str, digests: Iterable[bytes], until: float) -> list[bytes]:
         """Set which chunks a reader still needs. Return the chunks that may be freed now."""
@@ -181,7 +198,7 @@ class ChunkUses:
         some = [digest for digest in digests if digest in self._uploads]
         for digest in some:
             for upload in list(self._uploads.get(digest, ())):
-                if not upload or upload.startswith(write):
+                if upload in (b"", STALLED) or upload.startswith(write):
                     self._end(digest, upload)
         return self._unused(some)
 
@@ -207,13 +224,15 @@ class ChunkUses:
 
     def give_up(self, count: int) -> list[bytes]:
         """Forget the uses of the `count` oldest kept chunks and return these chunks."""
-        oldest = list(self._kept)[:count]
-        for digest in oldest:
+        return self._give_up(list(self._kept)[:count])
+
+    def _give_up(self, digests: list[bytes]) -> list[bytes]:
+        for digest in digests:
             del self._kept[digest]
             self._read.pop(digest, None)
-        self.forget_uploads(oldest)
-        self.given_up += len(oldest)
-        return oldest
+        self.forget_uploads(digests)
+        self.given_up += len(digests)
+        return digests
 
     def _end(self, digest: bytes, upload: bytes) -> None:
         uploads = self._uploads.get(digest, {})

@@ -247,6 +247,7 @@ class RecordStore(RecordReader):
     def _merge_deletes(self, failure: Failure, many: Sequence[Merging]) -> Deferred[Any]:
         """Store the tombstones of a batch that a full disk has refused, because they free space."""
         failure.trap(StorageFull)
+        self.free(self.uses.note_full())
         deletes = [one for one in many if one[2].is_tombstone()]
         merged = Deferred.fromCoroutine(self._merge_each(deletes, is_pulled=True))
         return merged if len(deletes) == len(many) else merged.addCallback(lambda _: failure)
@@ -277,12 +278,14 @@ class RecordStore(RecordReader):
 
         return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
 
-    def store_hint(self, target: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
+    def store_hint(
+        self, target: str, bucket_id: bytes, key: bytes, *, is_delete: bool = False
+    ) -> Deferred[None]:
         """Store a hint that the owner `target` lacks this node's record of a key."""
         self.watches.key_touched(bucket_id, key)
         return self.submit(
             lambda txn, effects: hints.put_hint(txn, effects, target, bucket_id, key),
-            frees_space=False,
+            frees_space=is_delete,
         )
 
     def drop_hints(self, target: str, actor: str, delivered: Sequence[Hint]) -> Deferred[None]:
