@@ -157,7 +157,8 @@ class OperatedCluster:
         if name in self.unmounted or name in self.given_up:
             return "is missing"
         node = self.world.hosts[name].node
-        return "fails" if node is not None and node.kernel.storage.disk.health.failing else ""
+        is_reported = node is not None and node.view.is_disk_failing  # By the last self-check.
+        return "fails" if node and is_reported and node.kernel.storage.disk.health.failing else ""
 
     def _give_up(self, name: str) -> None:
         if name in self.members():

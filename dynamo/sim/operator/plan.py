@@ -79,20 +79,20 @@ def draw(seed: int) -> Plan:
         room=MEMBERS_MAX if disks else 1,
         disks=disks,
         chunk_bytes=CHUNK_BYTES,
-        operator_buckets=_draw_buckets(rng, founders),
+        operator_buckets=_draw_buckets(rng, founders, has_series),
     )
 
 
-def _draw_buckets(rng: Random, hosts: int) -> tuple[PlannedBucket, ...]:
+def _draw_buckets(rng: Random, hosts: int, has_series: bool) -> tuple[PlannedBucket, ...]:
     def bucket(name: str, n: int, code: str = "") -> PlannedBucket:
         return PlannedBucket(name, n, code, is_strict=rng.random() < 0.5)
 
     buckets = [bucket("plain", rng.choice((3, 3, 3, 2)))]
-    if hosts >= 3 and rng.random() < 0.8:
+    if has_series or (hosts >= 3 and rng.random() < 0.8):
         has_two_spare = hosts > 3 and rng.random() < 0.6
         buckets.append(bucket("coded", 3, "4+2") if has_two_spare else bucket("coded", 2, "4+1"))
     # With such a bucket the guards refuse to give up anything, so most runs have none.
-    if hosts > 1 and rng.random() < (0.6 if hosts == 2 else 0.2):
+    if hosts > 1 and not has_series and rng.random() < (0.6 if hosts == 2 else 0.2):
         buckets.append(bucket("single", 1))
     return tuple(buckets)
 
@@ -131,7 +131,7 @@ class _Episodes:
             else:
                 self._take_host_down(host)
                 self.add("remove", [host])
-            self.now += rng.choice((0.5, 6.0, 15.0, 15.0))
+            self.now += rng.choice((0.5, 4.0, 8.0, 15.0))
 
     def _take_host_down(self, host: str) -> None:
         self.add("host_down", [host], UNTIL_FIXED)
@@ -159,14 +159,14 @@ class _Episodes:
         rng, count = self.rng, len(self.hosts)
         kinds = ["join"] + ["set_code"] * (count >= 3) + ["leave", "remove", "remove"] * (count > 3)
         if host in self.with_disks:
-            kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 2
+            kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 3
         kind = rng.choice(kinds + ["leave"] * (count >= 3))
         takes_disk = kind in ("disk_remove", "disk_replace")
         if kind == "remove":
             self._take_host_down(host)
-        elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.2):
+        elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.1):
             self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk)
-        elif (takes_disk or kind == "leave") and rng.random() < 0.4:
+        elif (takes_disk or kind == "leave") and rng.random() < 0.6:
             self.add("read_errors", [host], UNTIL_FIXED, disk)
         self.add(kind, [f"n{count + 1}" if kind == "join" else host], amount=disk)
         if (takes_disk or kind == "leave") and rng.random() < 0.15:
