@@ -93,3 +93,13 @@ def test_inodes_limit_the_capacity_and_are_named_before_they_run_out() -> None:
     assert b"10,000 of its 100,000 inodes are free" in problems
     assert b"df -i" in problems
     assert b"dynamo_disk_free_inodes 10000.0" in store.get("/metrics")
+
+
+def test_a_shared_disk_gains_no_capacity_when_one_of_its_nodes_dies() -> None:
+    store = Store()
+    for node in store.cluster.up:
+        node.kernel.storage.disk.health.space = DiskSpace(100 * GB, 90 * GB + RESERVE_BYTES, "one")
+    assert store.room()["fits"] == 30 * GB
+    store.cluster.up[2].kill()
+    store.cluster.pass_time(30)
+    assert store.room()["fits"] == 30 * GB

@@ -48,6 +48,9 @@ class RoomWatch:
     _largest: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
     """The buckets as they were last counted, by name, the largest first."""
 
+    _file_systems: dict[str, str] = attrs.field(factory=dict)
+    """The last known file system of each member. A member that is down keeps its share of it."""
+
     _counted_at: float | None = None
     _is_sampling: bool = False
     _is_stopped: bool = False
@@ -142,8 +145,16 @@ class RoomWatch:
         of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
         for host in {host_of(member.name) for member in view.ring.members if member.size}:
             of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
+        known = self._file_systems
+        known = {m.name: m.disk.id if m.disk else known.get(m.name, "") for m in members}
+        self._file_systems, shared = (
+            known,
+            {m.disk.id: m.disk for m in members if m.disk and m.disk.id},
+        )
         for member in members:
-            disk = member.disk or of_hosts.get(host_of(member.name))
+            disk = (
+                member.disk or of_hosts.get(host_of(member.name)) or shared.get(known[member.name])
+            )
             if disk is not None and member.name in shares:
                 yield MemberDisk(
                     node=host_of(member.name),
