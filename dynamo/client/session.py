@@ -94,6 +94,14 @@ def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
     return click.option("--yes", "-y", is_flag=True, help="Do not ask.")(verb)
 
 
+def confirm_or_warn(warning: str) -> None:
+    """Ask on a terminal, and only warn a script. For commands that scripts run without --yes."""
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        click.confirm(f"{warning} Continue?", abort=True, err=True)
+    else:
+        click.echo(f"Warning: {warning}", err=True)
+
+
 def confirm(question: str, yes: bool) -> None:
     """Ask a question on the terminal. Raise an exception unless the answer, or `yes`, is yes."""
     if yes:

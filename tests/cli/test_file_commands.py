@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -27,7 +28,6 @@ def conflict(store: ScriptedNode) -> str:
     "line",
     [
         "rm photos/dir/f",
-        "rm -r photos/dir",
         "cp ./dir/f photos/dir/",
         "cp - photos/dir/f",
         "cp -r ./dir photos/",
@@ -36,17 +36,26 @@ def conflict(store: ScriptedNode) -> str:
     ],
 )
 def test_a_command_asks_before_it_discards_siblings(store: ScriptedNode, line: str) -> None:
-    refused = run_command(*line.split(), url=store.url)
-    assert (refused.exit_code, "siblings" in refused.stderr) == (2, True)
+    with patch("dynamo.client.session.sys"):  # Its streams claim to be terminals.
+        refused = run_command(*line.split(), url=store.url, input="n\n")
+    assert (refused.exit_code, "siblings" in refused.stderr) == (1, True)
     assert "(2 siblings)" in run_command("ls", "-r", "photos", url=store.url).stdout
-    assert run_command(*line.split(), "--yes", url=store.url).exit_code == 0
+    script = run_command(*line.split(), url=store.url)
+    assert (script.exit_code, "Warning: This " in script.stderr) == (0, True)
     assert "siblings" not in run_command("ls", "-r", "photos", url=store.url).stdout
 
 
 @pytest.mark.usefixtures("conflict")
 def test_a_copy_next_to_siblings_does_not_ask(store: ScriptedNode) -> None:
     Path("dir/f").rename("dir/g")
-    assert run_command("cp", "-r", "./dir", "photos/", url=store.url).exit_code == 0
+    result = run_command("cp", "-r", "./dir", "photos/", url=store.url)
+    assert (result.exit_code, "siblings" in result.stderr) == (0, False)
+
+
+@pytest.mark.usefixtures("conflict")
+def test_the_question_about_a_folder_names_its_siblings(store: ScriptedNode) -> None:
+    refused = run_command("rm", "-r", "photos/dir", url=store.url)
+    assert (refused.exit_code, "1 file with siblings" in refused.stderr) == (2, True)
 
 
 def test_a_dry_run_lists_each_file_once_and_deletes_none(store: ScriptedNode) -> None:

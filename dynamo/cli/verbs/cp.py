@@ -17,7 +17,7 @@ from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.places import ANY_PATH, StoredPath, has_files
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
 from dynamo.client.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
@@ -82,13 +82,8 @@ def _copy_all(
 ) -> None:
     client = session.client()
     plan = CopyPlan(client, [read_place(text) for text in sources], read_place(target), deep=deep)
-    # A script that copies one sibling onto its own file has chosen to discard the others.
-    is_choice = version and [*map(read_place, sources)] == [read_place(target)]
-    is_agreed = yes or (is_choice and not sys.stdin.isatty())
-    if not is_agreed and (found := _find_siblings(plan)):
-        confirm(
-            f"Overwrite all siblings (concurrent versions) of {names([*map(str, found)])}?", yes
-        )
+    if not yes:
+        _confirm_siblings(plan)
     stream = _stream(plan, target)
     quiet = target == "-" and sys.stdout.isatty()
     into = TargetFolder(plan.folder) if plan.folder and stream is None else None
@@ -100,16 +95,14 @@ def _copy_all(
     copy.conclude()
 
 
-def _find_siblings(plan: CopyPlan) -> list[StoredPath]:
+def _confirm_siblings(plan: CopyPlan) -> None:
     try:
-        return plan.targets_with_siblings()
+        if found := [*map(str, plan.targets_with_siblings())]:
+            confirm_or_warn(f"This overwrites all siblings of {names(found)}.")
     except Failure as failure:
         if failure.code != "quorum_not_met":
             raise
-        text = (
-            f"The target cannot be checked for siblings. {failure.message} --yes skips the check."
-        )
-        raise Failure(text, failure.exit_code, failure.code, document=failure.document) from None
+        confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}")
 
 
 class _Copy:

@@ -22,7 +22,7 @@ from dynamo.client.places import (
     not_there,
     read_path,
 )
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
 from dynamo.text.phrases import names, printable, spoken_count
@@ -67,7 +67,7 @@ def command(
     # All questions come first, so that a "no" leaves everything as it was.
     for place in folders:
         if not (yes or place.is_folder) and has_siblings(client, place):
-            confirm(f"Delete all siblings (concurrent versions) of {place}?", yes)
+            confirm_or_warn(f"This deletes all siblings of {place}.")
     agreed = {place: _agree_on(client, place, yes) for place in folders if place.is_folder}
     for place in folders:
         if place.is_folder:
