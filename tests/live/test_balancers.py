@@ -13,7 +13,6 @@ from tests.support.balancers import (
     SHIPPED,
     WAIT_S,
     FormLoad,
-    find_program,
     running_balancer,
 )
 from tests.support.cluster import body_of
@@ -32,13 +31,13 @@ async def check_requests_pass_unchanged(client: Client, url: str) -> None:
     assert (await client.ask("GET", f"{objects}/a/b", seconds=WAIT_S)).status == 404
 
 
-@pytest.mark.parametrize("program", SHIPPED)
+@pytest.mark.parametrize(
+    "program", [pytest.param(name, marks=pytest.mark.needs("linux", name)) for name in SHIPPED]
+)
 @pytest_twisted.ensureDeferred
 async def test_no_request_fails_while_the_nodes_restart_in_turn(
     tmp_path: Path, program: str
 ) -> None:
-    if not find_program(program):
-        pytest.skip(f"{program} is not installed")
     # The profile "local" would declare a node dead that only waits for a busy processor.
     settings = {"gossip": {"profile": "lan"}, "limits": {"request_timeout": 30}}
     cluster = Cluster(tmp_path, settings=settings)

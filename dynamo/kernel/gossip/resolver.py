@@ -32,6 +32,10 @@ def without_mapping(ip: str) -> str:
     return ip.removeprefix(MAPPED) if "." in ip else ip
 
 
+def format_address(ip: str, port: int) -> str:
+    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
+
 @implementer(IResolutionReceiver)
 @attrs.define(eq=False)
 class _Addresses:
@@ -113,7 +117,7 @@ class Resolver:
                 return address
             soon = self._clock.seconds() + AGAIN_S
             self._fresh_until[address] = min(self._fresh_until.get(address, soon), soon)
-        return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+        return format_address(ip, port)
 
     def is_of_other_family(self, address: str) -> bool:
         """Return True if an address is known, and the socket cannot send to its family."""

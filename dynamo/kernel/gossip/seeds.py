@@ -12,8 +12,7 @@ from typing import Any, Protocol
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.interfaces import IDelayedCall
 
-from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, resolve_host
-from dynamo.kernel.settings import Address
+from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, Where, format_address, resolve_host
 
 ADDRESSES_MAX = 256
 """Most addresses that are used of one host name."""
@@ -33,21 +32,21 @@ class SeedListener(Protocol):
 class Seeds:
     """The addresses of the `configured` seeds. `clock` is the reactor."""
 
-    def __init__(self, configured: Iterable[Address], clock: Any, listener: SeedListener) -> None:
+    def __init__(self, configured: Iterable[Where], clock: Any, listener: SeedListener) -> None:
         self._clock, self._listener = clock, listener
         self._found = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
-        self._timers: dict[Address, IDelayedCall] = {}
+        self._timers: dict[Where, IDelayedCall] = {}
         self._stopped = False
 
     @property
     def addresses(self) -> list[str]:
         """All addresses known so far, as "ip:port"."""
-        return [str(address) for found in self._found.values() for address in found]
+        return [format_address(*address) for found in self._found.values() for address in found]
 
     @property
     def unresolved(self) -> list[str]:
         """The host names for which no lookup has succeeded yet."""
-        return [seed.host for seed, found in self._found.items() if not found]
+        return [host for (host, _), found in self._found.items() if not found]
 
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
@@ -61,18 +60,18 @@ class Seeds:
             if timer.active():
                 timer.cancel()
 
-    def _resolve(self, seed: Address) -> None:
-        resolve_host(self._clock, seed.host, seed.port, partial(self._resolved, seed))
+    def _resolve(self, seed: Where) -> None:
+        resolve_host(self._clock, *seed, partial(self._resolved, seed))
 
-    def _resolved(self, seed: Address, ips: Sequence[str]) -> None:
+    def _resolved(self, seed: Where, ips: Sequence[str]) -> None:
         if self._stopped:
             return
         seconds = AGAIN_S if self._listener.needs_seeds else KEPT_S
         self._timers[seed] = self._clock.callLater(seconds, self._resolve, seed)
         if ips:  # While DNS fails, the last addresses stay in use.
-            self._found[seed] = [Address(ip, seed.port) for ip in ips[:ADDRESSES_MAX]]
+            self._found[seed] = [(ip, seed[1]) for ip in ips[:ADDRESSES_MAX]]
             self._listener.seeds_resolved()
 
 
-def _is_numeric(seed: Address) -> bool:
-    return isIPAddress(seed.host) or isIPv6Address(seed.host)
+def _is_numeric(seed: Where) -> bool:
+    return isIPAddress(seed[0]) or isIPv6Address(seed[0])
