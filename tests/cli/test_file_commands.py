@@ -105,6 +105,6 @@ def test_a_file_that_cannot_be_read_can_be_replaced(store: ScriptedNode) -> None
     store.prepare("GET /v1/buckets/photos/objects/f", unreadable)
     assert run_command(*copy, url=store.url).exit_code == 0
     store.prepare("GET /v1/buckets/photos/objects", unreadable)
-    assert "--yes skips the check" in run_command(*copy, url=store.url).stderr
+    assert "cannot be checked for siblings" in run_command(*copy, url=store.url).stderr
     assert run_command(*copy, "--yes", url=store.url, input="new").exit_code == 0
     assert store.files() == {"f": b"new"}
