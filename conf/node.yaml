@@ -137,6 +137,8 @@ limits:
                            # `connections` and of `settings_bytes`
   buckets: 10000           # buckets that the cluster may have
   buckets_per_key: 1000    # buckets that one access key may own
+  deleted_bucket_grace: 1d # how long `dynamo bucket undelete` can restore a bucket that was deleted
+                           # through this node; 0 frees its data at once
   settings_bytes: 64MiB    # memory for all buckets with their settings and rights. One bucket
                            # takes about 1 kB, and so does one right. Deleted ones do not count.
 

@@ -29,6 +29,7 @@ FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"
 
 _FOR_ADMIN = (
+    "deleted-buckets",
     "cluster",
     "problems",
     "redundancy",

@@ -208,6 +208,9 @@ RULES: dict[str, Rule] = {
     "limits.shutdown_delay": Rule(
         "a number of seconds of 0 or more", "e.g. 5.0", lambda value: 0 <= value < math.inf
     ),
+    "limits.deleted_bucket_grace": Rule(
+        "a time between 0 and 3650d", "e.g. 1d", lambda value: 0 <= value <= 3650 * 86400
+    ),
     "limits.shutdown_grace": Rule(
         "a number of seconds of 0 or more", "e.g. 10.0", lambda value: 0 <= value < math.inf
     ),

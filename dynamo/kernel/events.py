@@ -97,3 +97,16 @@ def bucket_deleted(bucket: str, node: str) -> Notice:
     """Tell that a client has deleted a bucket through this node."""
     text = f"The bucket {bucket} was deleted with all its files."
     return Notice("bucket_deleted", host_of(node), text, own=True)
+
+
+def bucket_undeleted(bucket: str, node: str) -> Notice:
+    """Report that a client has restored a deleted bucket through this node."""
+    text = f"The deleted bucket {bucket} was restored."
+    return Notice("bucket_undeleted", host_of(node), text, own=True)
+
+
+def bucket_purged(bucket: str, node: str, why: str, *, is_forced: bool = False) -> Notice:
+    """Report a purge. It `is_forced` if the node has cut the grace period short on its own."""
+    text = f"The deleted bucket {bucket} was purged because {why}. It can no longer be restored."
+    level: Literal["warn", "info"] = "warn" if is_forced else "info"
+    return Notice("bucket_purged", host_of(node), text, level=level, own=True)

@@ -329,6 +329,9 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     buckets_per_key: int = 1000
     """Buckets that one access key may own."""
 
+    deleted_bucket_grace: Seconds = 86400.0
+    """Seconds for which a deleted bucket can be undeleted. With 0 its data is freed at once."""
+
     settings_bytes: Bytes = 64 * 1024**2
     """Memory for all buckets with their settings and rights. One bucket takes about 1 kB, and so
     does one right. Deleted ones do not count."""

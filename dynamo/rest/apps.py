@@ -9,6 +9,7 @@ from dynamo.rest.forms.download import FileDownload
 from dynamo.rest.forms.files import FileForms
 from dynamo.rest.forms.status import StatusForm
 from dynamo.rest.v1.buckets import BucketsApi
+from dynamo.rest.v1.deleted_buckets import DeletedBucketsApi
 from dynamo.rest.v1.files import FilesApi
 from dynamo.rest.v1.listing import ListingApi
 
@@ -21,6 +22,7 @@ def rest_apps(coordinator: Coordinator) -> tuple[ApiRoutes, ...]:
         FileDownload(coordinator).app,
         StatusForm(coordinator.view).app,
         BucketsApi(coordinator).app,
+        DeletedBucketsApi(coordinator).app,
         ListingApi(coordinator).app,
         FilesApi(coordinator).app,
     )

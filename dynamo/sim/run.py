@@ -293,7 +293,12 @@ def settings(seed: int) -> dict[str, dict[str, Any]]:
         "cluster": {"partitions": partitions},
         # The profile "wan" notices a repaired network later than the oracle expects.
         "gossip": {"profile": rng.choice(("lan", "lan", "lan", "local"))},
-        "limits": {"request_timeout": 5.0, "shutdown_grace": 5.0},
+        "limits": {
+            "request_timeout": 5.0,
+            "shutdown_grace": 5.0,
+            # The final checks expect deleted buckets to be freed.
+            "deleted_bucket_grace": Random(f"{seed}:grace").choice((0.0, 1.0, 4.0)),
+        },
         "repair": {
             "interval": 3600.0 if hints_alone(seed) else 10.0,
             "scrub_interval": rng.choice((10.0, 30.0)),

@@ -236,7 +236,7 @@ async def test_a_background_task_can_be_paused_on_one_node(cluster: Cluster) -> 
 
     async def delete(name: str) -> None:
         await cluster.ask("n1", "PUT", f"/v1/buckets/{name}")
-        await cluster.ask("n1", "DELETE", f"/v1/buckets/{name}")
+        await cluster.ask("n1", "DELETE", f"/v1/buckets/{name}?purge=true")
 
     async def freed(name: str, before: dict[str, Any]) -> bool:
         return (await reaper(name))["done"] > before["done"]

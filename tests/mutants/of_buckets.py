@@ -44,7 +44,7 @@ MUTANTS = (
         ("I3", "I1"),
         (
             Edit(
-                "dynamo.kernel.coordinator.buckets.bucket_changes:_earlier_stamp",
+                "dynamo.kernel.coordinator.buckets.bucket_changes:earlier_stamp",
                 "return None if attempt is None else dict(known.changes).get(attempt.write)",
                 "return None",
             ),

@@ -118,6 +118,8 @@ class Handler(BaseHTTPRequestHandler):
                 ("cluster" | "keys" | "ring" | "problems" | "background" | "repair") as name,
             ]:
                 return getattr(cluster, name)()
+            case ["v1", "deleted-buckets"]:
+                return {"buckets": [], "grace_seconds": 86400}
             case ["v1", "deliveries"]:
                 return {"deliveries": msgspec.to_builtins(cluster.deliveries)}
             case ["v1", "buckets", bucket, "deliveries"]:

@@ -70,7 +70,10 @@ def _name_of(info: Any, lines: set[str]) -> str:
     """Return the name of a type, and add the lines of the structs and enums in it."""
     match info:
         case inspect.StructType():
-            lines.update(list(_lines_of(info, lines)))
+            if (marker := f"inside {info.cls}") not in lines:  # A struct may contain itself.
+                lines.add(marker)
+                lines.update(list(_lines_of(info, lines)))
+                lines.remove(marker)
             return str(info.cls.__name__)
         case inspect.EnumType():
             members: list[enum.Enum] = list(info.cls)

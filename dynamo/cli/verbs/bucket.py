@@ -1,12 +1,16 @@
-"""The verbs `dynamo bucket make`, `set`, `show`, `rm` and `ls`."""
+"""The verbs `dynamo bucket make`, `set`, `show`, `rm`, `undelete`, `purge` and `ls`."""
 
 from __future__ import annotations
 
+import secrets
+import shlex
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import click
 
+from dynamo.cli import deleted_buckets
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, quoted
 from dynamo.client.option_types import COUNT, DURATION, SIZE
@@ -99,7 +103,7 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Make, change, show, delete and list buckets."""
+    """Make, change, show, delete, restore and list buckets."""
 
 
 @command.command("make")
@@ -134,8 +138,9 @@ def make(session: Session, name: str, **properties: Any) -> None:
 @with_properties
 @with_versioning
 @codes.with_code
+@with_yes
 @with_cluster
-def change(session: Session, name: str, **properties: Any) -> None:
+def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
     """Change properties of a bucket. Those that are not given stay as they are."""
     settings, code = _take_settings(properties), codes.take_code(properties)
     client, path, given = session.client(), _path(name), _given(properties)
@@ -150,6 +155,8 @@ def change(session: Session, name: str, **properties: Any) -> None:
             "the newest one counts, and of a file that has two now only the newest stays. If you "
             "agree, add --conflicts latest."
         )
+    if given.get("conflicts") == "latest" != now["conflicts"] and not yes:
+        _confirm_discarding_siblings(name)
     if given:
         answer = client.ask("PUT", path, body=kept | given)
     if settings:
@@ -163,6 +170,18 @@ def change(session: Session, name: str, **properties: Any) -> None:
         if coded.status == 200 and coded.json()["code"] != "off":
             text = _with_code(text, coded)
     session.print_or_say(answer, text)
+
+
+def _confirm_discarding_siblings(name: str) -> None:
+    """Ask on a terminal. Scripts have never needed --yes here, so they only get a warning."""
+    warning = (
+        f"Files in {printable(name)} that have siblings keep only the newest one. Switching back "
+        "does not restore the others."
+    )
+    if sys.stdin.isatty() and sys.stderr.isatty():
+        click.confirm(f"{warning} Continue?", abort=True, err=True)
+    else:
+        click.echo(f"Warning: {warning}", err=True)
 
 
 def _with_code(text: str, code: NodeAnswer) -> str:
@@ -209,25 +228,107 @@ def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
 
 @command.command("rm")
 @click.argument("name", type=STORED_PATH)
+@click.option("--purge", is_flag=True, help="Free the data at once. This cannot be undone.")
 @with_yes
 @with_cluster
-def remove(session: Session, name: str, yes: bool) -> None:
-    """Delete a bucket and all files in it."""
-    client, path = session.client(), _path(name)
-    confirm(
-        f"Delete bucket {printable(name)} and {_contents(client.ask('GET', path).json())}?", yes
-    )
+def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
+    """Delete a bucket and all files in it.
+
+    `dynamo bucket undelete` restores it during the grace period, which is one day by default.
+    """
+    client, path, name = session.client(), _path(name), name.removesuffix("/")
+    earlier = deleted_buckets.ask_deleted(client, name) if purge else []
+    found = client.ask("GET", path, accept=(404,) if purge and earlier else ())
+    if found.status == 404:
+        _purge(session, name, None, yes)
+        return
+    action = "Permanently delete" if purge else "Delete"
+    confirm(f"{action} bucket {printable(name)} and {_contents(found.json())}?", yes)
+    # Older releases always purge, and reject the parameter.
+    if purge and client.ask("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
+        purge = False
     # It was there a moment ago. So if it is gone now, an earlier try has deleted it.
-    answer = client.ask("DELETE", path, accept=(404,))
+    answer = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
     if answer.status != 404:
         session.print_or_say(answer, "")
+    kept = deleted_buckets.ask_deleted(client, name) if sys.stderr.isatty() and not purge else []
+    if kept:
+        until = moment(kept[0]["expires"], session.timing.wall())
+        undo = f"dynamo bucket undelete {printable(shlex.quote(name))}"
+        click.echo(f"The data is kept until {until}. `{undo}` restores it.", err=True)
+
+
+_with_id = click.option(
+    "--id",
+    "which",
+    type=COUNT,
+    metavar="ID",
+    help="Select one of several deleted buckets with this name. See `dynamo bucket ls --deleted`.",
+)
+
+
+@command.command("undelete")
+@click.argument("name", type=STORED_PATH)
+@_with_id
+@with_cluster
+def undelete(session: Session, name: str, which: int | None) -> None:
+    """Restore a deleted bucket with its files and settings.
+
+    Without --id, this is the one that was deleted last.
+    """
+    client, path = session.client(), _path(name, deleted_buckets.PATH)
+    once = {"Idempotency-Key": secrets.token_hex(16)}
+    answer = client.ask("POST", f"{path}/undelete", _id_query(which), headers=once, accept=(409,))
+    if answer.status == 409:
+        problem = answer.json()
+        advice = (
+            " Delete it first with `dynamo bucket rm`. Then find the earlier one with "
+            "`dynamo bucket ls --deleted`, and pass its --id."
+        )
+        raise Failure(printable(problem["detail"]) + advice * (problem["code"] == "bucket_exists"))
+    session.print_or_say(answer, f"Bucket {printable(name)} is restored.")
+    if not session.as_json and (others := deleted_buckets.ask_deleted(client, name.rstrip("/"))):
+        click.echo("Other deleted buckets have the same name:")
+        deleted_buckets.print_deleted(others, session.timing.wall())
+
+
+@command.command("purge")
+@click.argument("name", type=STORED_PATH)
+@_with_id
+@with_yes
+@with_cluster
+def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> None:
+    """Free the data of a deleted bucket now.
+
+    Without --id, all deleted buckets with this name are freed. An existing one is not affected.
+    """
+    _purge(session, name, which, yes)
+
+
+def _purge(session: Session, name: str, which: int | None, yes: bool) -> None:
+    path = _path(name, deleted_buckets.PATH)
+    what = "all deleted buckets" if which is None else f"deleted bucket {which}"
+    confirm(f"Permanently free the data of {what} named {printable(name)}?", yes)
+    session.print_or_say(session.client().ask("POST", f"{path}/purge", _id_query(which)), "")
+
+
+def _id_query(which: int | None) -> dict[str, str]:
+    return {} if which is None else {"id": str(which)}
 
 
 @command.command("ls")
+@click.option("--deleted", is_flag=True, help="List the deleted buckets that can be restored.")
 @with_cluster
-def listed(session: Session) -> None:
+def listed(session: Session, deleted: bool) -> None:
     """List all buckets."""
-    print_buckets(session)
+    if not deleted:
+        print_buckets(session)
+        return
+    answer = session.client().ask("GET", deleted_buckets.PATH)
+    if session.as_json or not answer.json()["buckets"]:
+        session.print_or_say(answer, "No deleted buckets are retained.")
+    else:
+        deleted_buckets.print_deleted(answer.json()["buckets"], session.timing.wall())
 
 
 def print_buckets(session: Session) -> None:
@@ -278,11 +379,11 @@ def _about(bucket: Any, text: str) -> str:
     return text if text == MISSING or bucket.get("exact", True) else f"~{text}"
 
 
-def _path(name: str) -> str:
+def _path(name: str, base: str = "/v1/buckets") -> str:
     name = name.removesuffix("/")
     if not name or "/" in name:
         raise click.UsageError(f"{name!r} is not the name of a bucket. It must not have a slash.")
-    return f"/v1/buckets/{quoted(name)}"
+    return f"{base}/{quoted(name)}"
 
 
 def _given(properties: dict[str, Any]) -> dict[str, Any]:

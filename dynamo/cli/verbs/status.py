@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from dynamo.cli.deleted_buckets import ask_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
     REDUNDANCY_CODES,
@@ -79,6 +80,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     if sent.status == 200:
         print_deliveries(sent.json()["deliveries"], now, everything=everybody)
     print_codes(ask_codes(client), everything=everybody)
+    print_deleted(ask_deleted(client), now, everything=everybody)
     room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
     for line in room_sentences(room.json()) if room.status == 200 else ():
         print_text(line)

@@ -374,7 +374,7 @@ class LimitedAccess(RequestAccess):
         return bucket.properties.public == "list" or self.has_right_in(bucket)
 
     def can_store(self) -> bool:
-        table, buckets = self._gate.table, self._gate.buckets.by_id.values()
+        table, buckets = self._gate.table, self._gate.buckets.live.values()
         return bool(self.key_id) and any(table.can_write(self.key_id, each) for each in buckets)
 
     def has_right_in(self, bucket: Bucket) -> bool:

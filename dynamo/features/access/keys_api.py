@@ -402,7 +402,7 @@ class KeysApi:
 
     def describe(self, key_id: str) -> KeyJson:
         """Return a key and its rights, as they are told to clients."""
-        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.table.by_id
+        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.table.live
         rights = [
             _RightOfKey(bucket.name, "owner", None)
             for bucket in buckets.values()

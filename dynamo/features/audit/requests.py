@@ -19,7 +19,12 @@ TARGET_CHARS_MAX = 1400
 _OF_CHANGES = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
 """The rights for routes that change more than files."""
 
-_END_OF_BUCKET = ("DeleteBucket", "DELETE /v1/buckets/<bucket>", "POST /delete/bucket/")
+_END_OF_BUCKET = (
+    "DeleteBucket",
+    "DELETE /v1/buckets/<bucket>",
+    "POST /delete/bucket/",
+    "POST /v1/deleted-buckets/<bucket>/purge",
+)
 
 
 def is_notable(request: Request) -> bool:
@@ -82,7 +87,8 @@ def _file_of(request: Request) -> str:
         given = dict(
             zip(parts, request.path.decode("ascii").split("/", len(parts) - 1), strict=False)
         )
-        return unquote(f"{given.get('<bucket>', '')}/{given.get('<rest:key>', '')}")
+        bucket = given.get("<bucket>", "").rstrip("/")  # Routes also match with a trailing slash.
+        return unquote(f"{bucket}/{given.get('<rest:key>', '')}")
     note = request.audit_note
     if note is None or not (request.operation or request.description.tag == "Forms"):
         return ""

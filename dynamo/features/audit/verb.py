@@ -20,6 +20,13 @@ HEAD = ("TIME", "BY", "DID", "WHAT", "FROM", "NODE")
 ID_CHARS = 8
 """So much of its id tells a key from another one with the same name."""
 
+_BUCKET_ACTIONS = {
+    ("PUT /v1/buckets/<bucket>", 201): "create bucket",
+    ("POST /create/bucket/", 200): "create bucket",
+    ("PUT /v1/buckets/<bucket>", 200): "change bucket",
+    ("POST /v1/deleted-buckets/<bucket>/undelete", 204): "undelete bucket",
+    ("POST /v1/deleted-buckets/<bucket>/purge", 204): "purge bucket",
+}
 _OUTCOMES = {"refused": ": refused", "unknown": ": outcome unknown"}
 _KINDS = {"expiry": "expiries"}
 
@@ -93,7 +100,9 @@ def _read_time(option: str, text: str, now: float) -> str:
 
 def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     action, what = entry["action"], entry.get("file") or entry["target"]
-    if entry["kind"] in ("delete", "expiry"):
+    if named := _BUCKET_ACTIONS.get((action, entry["status"])):
+        action = named
+    elif entry["kind"] in ("delete", "expiry"):
         is_bucket = not what.partition("/")[2]
         action = (
             "delete bucket" if is_bucket else "delete version" if "version" in entry else "delete"

@@ -156,7 +156,8 @@ class ClusterCatalog:
 
     def _has_bucket(self, entry: Bucket) -> bool:
         """Return True if an entry exists, and does not belong to a deleted bucket."""
-        return entry.is_there and _bucket_id_of(entry) not in self.coordinator.buckets.table.gone
+        table = self.coordinator.buckets.table
+        return entry.is_there and table.deleted_name(_bucket_id_of(entry)) is None
 
     async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
         """Make a bucket as it was, unless it is there. Refuse if its name has another one."""

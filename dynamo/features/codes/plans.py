@@ -56,8 +56,9 @@ class Plans(CodedBuckets):
         self._made.pop(bucket_id, None)
 
     def _bucket_changed(self, bucket: Bucket) -> None:
-        if bucket.properties.document(CODE) or bucket.bucket_id in self.watched:
-            self.watch(bucket.bucket_id)
+        for each in (bucket, *(retained.bucket for retained in bucket.retained)):
+            if each.properties.document(CODE) or each.bucket_id in self.watched:
+                self.watch(each.bucket_id)
 
     def of(self, bucket_id: bytes) -> CodePlan | None:
         """Return the plan of a bucket, or None if this node knows no such bucket."""

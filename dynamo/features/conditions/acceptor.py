@@ -102,6 +102,7 @@ class Acceptor:
         with in_flight.work():
             async with self._locks.of(record_id):
                 await self._get_ready(record_id, proposal.ballot)
+                self.records.buckets.refuse_deleted(proposal.bucket_id)
                 if proposal.ballot < self.promises.of(record_id):
                     return Outbid(self.promises.of(record_id))
                 self.promises.promise(record_id, proposal.ballot)

@@ -137,9 +137,9 @@ class ConditionalWriter:
     async def close(self, proposal: Proposal) -> int:
         """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
         replicas, table = self.replicas, self.replicas.buckets.table
-        bucket = table.by_id.get(proposal.bucket_id)
+        bucket = table.live.get(proposal.bucket_id)
         if bucket is None and proposal.bucket_id not in table.gone:
-            raise NotReady("This node does not know the bucket of a proposal yet.")
+            raise NotReady("The bucket of a proposal is unknown here, or may be undeleted.")
         if bucket is None or bucket.properties.conflicts != "latest":
             return proposal.ballot
         quorum = replicas.quorum_for(bucket, STRICT, "write")

@@ -117,7 +117,7 @@ class DeliveryService:
         """Run the deliveries that fall to this member, now and later."""
         self._is_running = True
         self._buckets.watchers.append(self._bucket_changed)
-        for bucket in self._buckets.by_id.values():
+        for bucket in self._buckets.live.values():
             self._read_orders(bucket)
 
     async def stop(self) -> None:
@@ -284,7 +284,7 @@ class DeliveryService:
         """Stop a worker. Store its progress for the next one, or delete it if none will come."""
         worker = self._workers.pop(order)
         worker.stop()
-        if order.bucket_id in self._buckets.by_id:
+        if order.bucket_id in self._buckets.live:
             goes_on = any(each.key == order.key for each in self._orders.get(order.bucket, ()))
             self._work.begin(worker.save() if goes_on else worker.record.delete())
 

@@ -101,7 +101,7 @@ class Lifecycle(Task):
         found = self._current
         if found is None:
             return False
-        present = self.coordinator.buckets.table.by_id.get(found.bucket.bucket_id)
+        present = self.coordinator.buckets.table.live.get(found.bucket.bucket_id)
         if present is None or present.properties != found.bucket.properties:
             # The rules may have changed since this look through the bucket began.
             self._next.pop(found.bucket.bucket_id, None)
@@ -130,7 +130,7 @@ class Lifecycle(Task):
 
         It is the one that has waited longest, so that no bucket is left out.
         """
-        now_ms, known = self.coordinator.wall_ms(), self.coordinator.buckets.table.by_id
+        now_ms, known = self.coordinator.wall_ms(), self.coordinator.buckets.table.live
         for gone in self._next.keys() - known.keys():
             del self._next[gone]
         bucket_id = min(known, key=lambda each: self._next.get(each, 0), default=None)

@@ -140,7 +140,7 @@ class WebhooksApi:
         return json_answer(self._describe(name, allowed))
 
     def _describe(self, name: str, allowed: AllowedWebhook) -> WebhookJson:
-        bucket = self.coordinator.buckets.table.by_id.get(allowed.bucket_id)
+        bucket = self.coordinator.buckets.table.live.get(allowed.bucket_id)
         only_for = bucket.name if bucket else "" if allowed.bucket_id else None
         address = parse_url(allowed.webhook.url).origin
         return WebhookJson(name, address, only_for, name in self.registry.configured)

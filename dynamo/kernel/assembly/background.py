@@ -23,6 +23,7 @@ from dynamo.kernel.redundancy.inventory import Inventory
 from dynamo.kernel.redundancy.locator import Locator
 from dynamo.kernel.repair.anti_entropy import AntiEntropy
 from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
+from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
@@ -73,7 +74,8 @@ class BackgroundTasks:
             context, repair.interval, look_s, clock, rng, new_owners, self._sources()
         )
         self.index_maintenance = IndexMaintenance(records, look_s)
-        self.bucket_cleanup = BucketCleanup(records, isolated)
+        expiry = BucketExpiry(bucket_changes, records, storage.disk.health)
+        self.bucket_cleanup = BucketCleanup(records, isolated, expiry)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers

@@ -107,7 +107,13 @@ class ClusterParts:
             journal=env.journal,
             disk_health=storage.disk.health,
             disks=env.disks,
-            protocol=ProtocolVersions(settings.node.name, speaks, versions, storage.layout_store),
+            protocol=ProtocolVersions(
+                settings.node.name,
+                speaks,
+                versions,
+                storage.layout_store,
+                storage.buckets.retaining,
+            ),
         )
 
     def _build_view(self) -> Membership:

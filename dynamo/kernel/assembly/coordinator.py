@@ -64,6 +64,7 @@ def build_coordinator(
             key_share=limits.key_share,
         ),
         rng=rng,
+        grace_s=limits.deleted_bucket_grace,
         tell=env.journal.tell,
         older=cluster.older,
         stamps=stamps,

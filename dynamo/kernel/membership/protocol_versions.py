@@ -7,6 +7,7 @@ publish nothing, and are told apart by their answer in the handshake.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 
 from twisted.python.failure import Failure
@@ -22,6 +23,7 @@ from dynamo.kernel.wire.protocol import (
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
     RESERVED_DOTS,
+    RETAINED_BUCKETS,
     UNKNOWN,
     decode_version,
 )
@@ -33,7 +35,8 @@ log = make_logger()
 class ProtocolVersions:
     """The versions of this node, called `name`, and of the other members.
 
-    `release` has the oldest and the newest version that this program speaks.
+    `release` has the oldest and the newest version that this program speaks. `retaining` is
+    `BucketTable.retaining`.
     """
 
     def __init__(
@@ -42,7 +45,9 @@ class ProtocolVersions:
         release: tuple[int, int],
         store: ProtocolStore,
         layouts: LayoutStore,
+        retaining: Collection[str] = (),
     ) -> None:
+        self._retaining = retaining
         self._name, self.release, self._store, self._layouts = name, release, store, layouts
         self._raised, known = store.load()
         self._members = known.members
@@ -60,8 +65,12 @@ class ProtocolVersions:
 
     @property
     def _needed(self) -> int:
-        """The version that members need now, or `UNKNOWN`. A host with several members or with
-        disks raises it only while the ring has them."""
+        """The version that members need now, or `UNKNOWN`."""
+        return max(self._needed_by_ring, RETAINED_BUCKETS if self._retaining else UNKNOWN)
+
+    @property
+    def _needed_by_ring(self) -> int:
+        """A host with several members or with disks raises this only while the ring has them."""
         layout = self._layouts.layout
         for_processes = HOSTS_AND_FEEDS if layout.has_further_members else UNKNOWN
         return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
@@ -98,7 +107,7 @@ class ProtocolVersions:
         if layout is not self._counted:
             self._counted = layout
             common = min(map(self.version_of, layout.names()), default=UNKNOWN)
-            self._common = max(common, self._needed)
+            self._common = max(common, self._needed_by_ring)
         return version <= self._common or version <= self._raised
 
     def members_before(self, version: int) -> list[str]:
@@ -141,6 +150,11 @@ class ProtocolVersions:
             return (
                 f"{runs}, which would damage data that later releases have written to this "
                 f"cluster; upgrade it to release {my_release}"
+            )
+        if newest < RETAINED_BUCKETS and self._retaining:
+            return (
+                f"{runs}, which would free the data of deleted and undeleted buckets; upgrade it "
+                f"to release {my_release}, or purge those buckets first"
             )
         if newest < self._needed and self._layouts.layout.has_disks:
             return (

@@ -21,6 +21,9 @@ last changes that had one (`Bucket.changes`), also those of earlier generations.
 The *documents* of a bucket, such as its rules for lifecycle, each have a stamp of their own. All
 other properties share one. So *ballots* order the requests that change a bucket, and a state
 remembers the latest ballot.
+
+A state also lists the deleted generations whose data is *retained*, so that they can be undeleted
+(`dynamo.kernel.model.retention`).
 """
 
 from __future__ import annotations
@@ -124,6 +127,38 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, documents=join_documents(self.documents, changed))
 
 
+class RetainedBucket(msgspec.Struct, frozen=True, array_like=True):
+    """A deleted generation whose data the members still store and repair."""
+
+    bucket: Bucket
+    """Its last state before the deletion."""
+
+    stamp: int
+    """The stamp of the deletion."""
+
+    until_ms: int
+    """The end of the grace period in milliseconds since the epoch, 0 if there is none."""
+
+    @property
+    def generation(self) -> int:
+        """Return the generation that was deleted."""
+        return self.bucket.generation
+
+
+class BucketVote(msgspec.Struct, frozen=True, array_like=True):
+    """The Paxos state of a name (`dynamo.kernel.coordinator.buckets.bucket_consensus`)."""
+
+    promised: tuple[int, bytes] = (0, b"")
+    accepted: tuple[int, bytes] = (0, b"")
+    proposal: Bucket | None = None
+    """The state that the ballot `accepted` proposes. None once it has taken effect."""
+
+    def merge(self, other: BucketVote) -> BucketVote:
+        """Return the highest promise with the latest proposal."""
+        latest = max(self, other, key=lambda vote: (vote.accepted, vote.proposal is None))
+        return msgspec.structs.replace(latest, promised=max(self.promised, other.promised))
+
+
 class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A state of a bucket name."""
 
@@ -149,6 +184,14 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     made: int = 0
     """Stamp of the creation of this generation. A change raises it above that of a rival."""
+
+    data_generation: int = 0
+    """After an undelete, the earlier generation whose bucket id this one uses. Otherwise 0."""
+
+    retained: tuple[RetainedBucket, ...] = ()
+    """Sorted by generation. A deleted generation that is not listed was purged or undeleted."""
+
+    vote: BucketVote = BucketVote()
 
     @cached_property
     def is_there(self) -> bool:
@@ -187,7 +230,25 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def bucket_id(self) -> bytes:
         """Return the id under which the keys of this generation are stored, 8 bytes."""
-        return _bucket_id(self.generation, self.name)
+        return _bucket_id(self.data_generation or self.generation, self.name)
+
+    @property
+    def is_retaining(self) -> bool:
+        """Return True if data of a deleted generation is needed. Older releases would free it."""
+        return bool(self.retained or (self.is_there and self.data_generation))
+
+    def stored_buckets(self) -> dict[bytes, Bucket]:
+        """Return the retained buckets and the existing one, by bucket id."""
+        found = {each.bucket.bucket_id: each.bucket for each in self.retained}
+        return found | {self.bucket_id: self} if self.is_there else found
+
+    def without_history(self) -> Bucket:
+        """Return only the part of the state that describes this generation."""
+        return msgspec.structs.replace(self, changes=(), retained=(), vote=BucketVote())
+
+    def with_vote(self, vote: BucketVote) -> Bucket:
+        """Return the same state, merged with a vote."""
+        return msgspec.structs.replace(self, vote=self.vote.merge(vote))
 
     @property
     def last_stamp(self) -> int:
@@ -266,6 +327,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             self.changes,
             self.stamp,
             stamp,
+            retained=self.retained,
+            vote=self.vote,
         )
 
     def change(self, stamp: int, properties: BucketProperties) -> Bucket:
@@ -299,6 +362,9 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         It remembers the changes of both.
         """
         latest = self._merge(other)
+        if self.retained or other.retained or self.vote != other.vote:
+            retained, vote = _join_retained(self, other), self.vote.merge(other.vote)
+            latest = msgspec.structs.replace(latest, retained=retained, vote=vote)
         if self.changes == other.changes:
             return latest
         return msgspec.structs.replace(latest, changes=_join_changes(self.changes, other.changes))
@@ -312,6 +378,25 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             latest.properties, documents=join_documents(mine, theirs)
         )
         return msgspec.structs.replace(latest, properties=properties)
+
+
+def _join_retained(first: Bucket, second: Bucket) -> tuple[RetainedBucket, ...]:
+    """Return the generations that one state retains, and that the other has not released."""
+    joined = {}
+    for mine, theirs in ((first, second), (second, first)):
+        twins = {each.generation: each for each in theirs.retained}
+        for each in mine.retained:
+            if (twin := twins.get(each.generation)) is not None:
+                joined[each.generation] = RetainedBucket(
+                    each.bucket.merge(twin.bucket),
+                    max(each.stamp, twin.stamp),
+                    min(each.until_ms, twin.until_ms),
+                )
+            elif theirs.generations_gone < each.generation:
+                # A change that raced with the deletion may have revoked a permission.
+                bucket = each.bucket.merge(theirs.without_history())
+                joined[each.generation] = msgspec.structs.replace(each, bucket=bucket)
+    return tuple(joined[generation] for generation in sorted(joined))
 
 
 def _join_changes(mine: Changes, theirs: Changes) -> Changes:
@@ -370,16 +455,23 @@ def first_page(buckets: Iterable[Bucket]) -> tuple[Bucket, ...]:
     page: list[Bucket] = []
     size = 0
     for bucket in buckets:
-        size += sum(len(document.text) for document in bucket.properties.documents)
+        size += _text_size(bucket)
         if page and (len(page) >= PAGE_BUCKETS_MAX or size > PAGE_BYTES_MAX):
             break
         page.append(bucket)
     return tuple(page)
 
 
+def _text_size(state: Bucket) -> int:
+    nested = [state.vote.proposal, *(each.bucket for each in state.retained)]
+    own = sum(len(document.text) for document in state.properties.documents)
+    return own + sum(_text_size(each) for each in nested if each is not None)
+
+
 def _order(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
     # If all else is equal, the encoded state decides, so that all nodes choose alike. The documents
     # come last, because the merge of two living states joins them.
+    bucket = msgspec.structs.replace(bucket, retained=(), vote=BucketVote())
     documents = bucket.properties.documents
     if documents:
         properties = msgspec.structs.replace(bucket.properties, documents=())

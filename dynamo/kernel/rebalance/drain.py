@@ -107,6 +107,8 @@ class Drain:
     async def _try(self, record_id: RecordId) -> None:
         is_deleted = record_id[0] in self.context.records.buckets.gone
         try:
+            if record_id[0] in self.context.records.buckets.retained:
+                await self._save_isolated(record_id)
             await (self._save_isolated if is_deleted else self._find_taker)(record_id)
         except DynamoError as error:
             self._blocked[record_id] = str(error)

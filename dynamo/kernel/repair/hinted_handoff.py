@@ -269,11 +269,12 @@ class HintedHandoff(Task):
         if merge.bucket_id in self.records.buckets.gone:
             if merge.record.is_tombstone() and not self._is_gone(target):
                 await self.view.replica(target).call(merge)
-            await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
         elif self._is_gone(target):
             await self._send_to_owners(merge)
         else:
             await self._send_to_target(self.view.replica(target), merge, row)
+        if self.records.buckets.deleted_name(merge.bucket_id) is not None:
+            await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
 
     async def _send_piece(self, replica: Replica, row: bytes, record: Record) -> None:
         """Send the next chunks of a large file. Raise `_SentInPart` if there are more."""
@@ -330,7 +331,8 @@ class HintedHandoff(Task):
         if row not in self._confirmed:
             await self._send_piece(replica, row, merge.record)
         known = await deliver_record(view, replica, merge, self)
-        if merge.record.context and not known:
+        is_retained = merge.bucket_id in self.records.buckets.retained
+        if merge.record.context and not known and not is_retained:
             raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
         await self._confirm_piece(replica, row, merge)
         if view.layout != layout:

@@ -1,8 +1,8 @@
 """Brings files from a deleted generation of a bucket to the present one.
 
-`dynamo.kernel.model.isolated_writes` says which files these are. They are looked for before a
-deleted generation is freed, and before a hint for one of its keys is dropped. If the bucket is
-still deleted, it is made again for them.
+`dynamo.kernel.model.isolated_writes` says which files these are. They are looked for when a
+generation is deleted, before it is freed, and before a hint for one of its keys is dropped. If the
+bucket is still deleted, it is made again for them.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.replica.transfer import Fetch, Pace, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.peer_messages import Merge
+from dynamo.kernel.wire.peer_messages import Merge, Read, ReadReply
 from dynamo.log import make_logger
 
 KEYS = 256
@@ -61,9 +62,11 @@ class IsolatedFiles:
         """
         present, now_ms = self._present(bucket_id), self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
-        if is_needed(present):
+        if is_needed(present) and not await self._is_deleted_on_owners(bucket_id, key, record):
             present = await self.bucket_changes.restore(present.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
+        if present.is_there and present.bucket_id == bucket_id:
+            return  # The bucket was undeleted, so the file is in its place.
         new_key, moved = isolated_writes.move(
             bucket_id, key, record, present, now_ms=now_ms, missed=missed
         )
@@ -103,6 +106,8 @@ class IsolatedFiles:
         Return the last of their keys, None if there are no more. Return b"" to begin again, because
         the bucket was made again for one of them.
         """
+        if bucket_id in self.records.buckets.live:
+            return None
         was_there = self._present(bucket_id).is_there
         await self.records.load_range(bucket_id, after, KEYS)
         view, hints = self.records.engine.view(), self.records.hints
@@ -112,6 +117,7 @@ class IsolatedFiles:
         for count, (key, data) in enumerate(row_keys.walk(view, RECORDS, bucket_id, start), 1):
             kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
             missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
+            missed = missed or self._is_late_delete(bucket_id, kept.record)
             if (missed and was_there) or isolated_writes.is_marked(kept.record):
                 found.append((key, missed))
             if count == KEYS:
@@ -128,6 +134,30 @@ class IsolatedFiles:
             return b""
         return last
 
+    def _is_late_delete(self, bucket_id: bytes, record: Record) -> bool:
+        """Return True if a file of a retained bucket was deleted after the bucket. Any node may
+        still bring a copy of it, so the tombstone moves too."""
+        if bucket_id not in self.records.buckets.retained or not record.is_tombstone():
+            return False
+        since_ms = self._present(bucket_id).emptied_ms + isolated_writes.CLOCKS_MS
+        return wall_ms_of(record.newest_stamp()) > since_ms
+
+    async def _is_deleted_on_owners(self, bucket_id: bytes, key: bytes, record: Record) -> bool:
+        """Return True if an owner in a retained bucket knows that this file was deleted since."""
+        table, ring = self.records.buckets, self.view.ring
+        if bucket_id not in table.retained:
+            return False
+        latest, copies = table.may_keep_latest(bucket_id), table.copies_of(bucket_id, ring.copies)
+        read = Read(bucket_id, key, False, is_background=True)
+        owners = ring.owners(ring.partition(bucket_id, key), copies)
+        for owner in filter(self.view.is_healthy, owners):
+            reply = await self.view.replica(owner).call(read)
+            assert isinstance(reply, ReadReply)
+            if record.merge(reply.record, latest=latest).is_tombstone():
+                return True
+        return False
+
     def _present(self, bucket_id: bytes) -> Bucket:
         """Return the present state of the bucket that a deleted generation belonged to."""
-        return self.records.buckets.get(self.records.buckets.gone[bucket_id])
+        table = self.records.buckets
+        return table.get(table.deleted_name(bucket_id) or table.live[bucket_id].name)

@@ -123,7 +123,7 @@ class TombstoneCollector(Task):
         ring, view, found = self.view.ring, self.records.engine.view(), []
         after, self._after = self._after, b""
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
-            if bucket_id in self.records.buckets.by_id:
+            if bucket_id in self.records.buckets.live:
                 partition = ring.partition(bucket_id, key)
                 owners = ring.owners(partition, self.records.merkle_index.copies_of(bucket_id))
                 if owners[:1] == (self.view.name,):

@@ -230,6 +230,8 @@ class LocalReplica:
         if isinstance(outcome, DynamoError):
             return encode_error(outcome)
         self._reserver.settle((op.bucket_id, op.key), outcome)
+        if op.bucket_id in self._buckets.retained:
+            return peer_messages.MergeReply({})  # This tells the sender that the bucket is deleted.
         return peer_messages.MergeReply(outcome.context)
 
     def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:

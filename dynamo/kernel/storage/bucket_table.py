@@ -11,16 +11,18 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 import attrs
+import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import Corrupt
-from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, describe_name
+from dynamo.errors import Corrupt, NoSuchBucket
+from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket, describe_name
 from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, after_prefix
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.row_codec import BUCKET, STATE
+from dynamo.kernel.storage.row_codec import BUCKET, FORMAT, STATE
+from dynamo.kernel.storage.state.store_format import mark_retaining
 from dynamo.log import make_logger
 
 SPREADING = b"spreading:"
@@ -35,6 +37,9 @@ SMALL_BYTES = 4096
 
 All members have to store a change. So otherwise one full disk would keep all clients from making
 and changing buckets. Ten thousand states of this size leave room for deletes."""
+
+_COMMON_FIELDS = Bucket.__struct_fields__.index("data_generation")
+"""The number of fields of a state that releases before 0.5.0 know."""
 
 log = make_logger()
 
@@ -53,10 +58,19 @@ class BucketTable:
     """The state of each bucket, by name."""
 
     by_id: dict[bytes, Bucket] = attrs.field(factory=dict)
-    """The buckets that exist, by bucket id."""
+    """The buckets whose data is stored and repaired, by bucket id: `live` and `retained` ones."""
+
+    live: dict[bytes, Bucket] = attrs.field(factory=dict)
+    """The buckets that exist for clients, by bucket id."""
+
+    retained: dict[bytes, RetainedBucket] = attrs.field(factory=dict)
+    """The deleted buckets that have not been purged, by bucket id."""
+
+    retaining: set[str] = attrs.field(factory=set)
+    """The names with retained or undeleted buckets (`Bucket.is_retaining`)."""
 
     gone: dict[bytes, str] = attrs.field(factory=dict)
-    """The names of deleted buckets, by bucket id."""
+    """The names of purged buckets, by bucket id."""
 
     doubtful: set[bytes] = attrs.field(factory=set)
     """The ids of the buckets that an earlier deletion may still end (`Bucket.is_in_doubt`)."""
@@ -145,7 +159,7 @@ class BucketTable:
         if not self._digest:
             whole = hashlib.blake2b(digest_size=8)
             for name in sorted(self.states):
-                whole.update(BUCKET.encode(self.states[name]))
+                whole.update(_digested(self.states[name]))
             self._digest = whole.hexdigest()
         return self._digest
 
@@ -156,6 +170,16 @@ class BucketTable:
     def stored(self, name: str) -> Bucket:
         """Return the state of a bucket that is on disk."""
         return self.states.get(name) or Bucket(name)
+
+    def deleted_name(self, bucket_id: bytes) -> str | None:
+        """Return the name of a retained or purged bucket, and None for any other id."""
+        retained = self.retained.get(bucket_id)
+        return self.gone.get(bucket_id) if retained is None else retained.bucket.name
+
+    def refuse_deleted(self, bucket_id: bytes) -> None:
+        """Raise `NoSuchBucket` if a bucket is deleted, and so takes no writes from clients."""
+        if (name := self.deleted_name(bucket_id)) is not None:
+            raise NoSuchBucket(name)
 
     def hold(self, incoming: Iterable[Bucket]) -> None:
         """Serve clients by states that the disk has not taken. No data is freed or moved yet."""
@@ -194,7 +218,7 @@ class BucketTable:
         """Merge states from another node. The Deferred fires with the stored results.
 
         A state with more than `GENERATIONS_MAX` generations is false, and is left out. On a full
-        disk only deletions and small states are stored.
+        disk only deletions, small states and the votes on retained buckets are stored.
         """
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
         grown: dict[bytes, int] = {}
@@ -208,13 +232,16 @@ class BucketTable:
                 new = old.merge(bucket)
                 if new != old or not whole:
                     txn.put("buckets", row, STATE.encode(row, new))
-                if new.is_there and old.generation == new.generation:
-                    before = self._copies(old)
-                    if before != self._copies(new):
+                if new.is_retaining or old.is_retaining:
+                    mark_retaining(txn, row, new.is_retaining)
+                earlier = old.stored_buckets()
+                for bucket_id, stored in new.stored_buckets().items():
+                    before = self._copies(earlier.get(bucket_id, stored))
+                    if before != self._copies(stored):
                         # If it grows in two steps, the first owners have the files.
-                        before = min(before, self.spreading.get(new.bucket_id, before))
-                        txn.put("meta", SPREADING + new.bucket_id, before.to_bytes(4))
-                        grown[new.bucket_id] = before
+                        before = min(before, self.spreading.get(bucket_id, before))
+                        txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
+                        grown[bucket_id] = before
                 held.append(new)
             return held
 
@@ -229,7 +256,7 @@ class BucketTable:
                     changed(bucket_id)
             return held
 
-        if all(size_of(bucket) <= SMALL_BYTES for bucket in incoming):
+        if all(size_of(bucket) <= SMALL_BYTES or self._may_purge(bucket) for bucket in incoming):
             frees_space(job)
         return self.committer.submit(job, take)
 
@@ -238,6 +265,10 @@ class BucketTable:
         self.spreading.pop(bucket_id, None)
         row = SPREADING + bucket_id
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", row)))
+
+    def _may_purge(self, bucket: Bucket) -> bool:
+        stored = self.stored(bucket.name)
+        return bool(stored.retained) and size_of(bucket) <= size_of(stored)
 
     def _copies(self, bucket: Bucket) -> int:
         return bucket.properties.n or self.default_copies
@@ -254,11 +285,8 @@ class BucketTable:
 
     def _take(self, bucket: Bucket) -> None:
         old = self.states.get(bucket.name)
-        known = 0 if old is None else old.generations_gone
         if old is not None:
             bucket = old.merge(bucket)
-            self.by_id.pop(old.bucket_id, None)
-            self.doubtful.discard(old.bucket_id)
             self._count(old, -size_of(old))
         self._count(bucket, size_of(bucket))
         self.states[bucket.name] = bucket
@@ -267,13 +295,31 @@ class BucketTable:
             self.hold([bucket.merge(self.unstored.pop(bucket.name))])
         if bucket.is_entry:
             self._entry_changed(self.get(bucket.name))
-            return
+        else:
+            self._index(old or Bucket(bucket.name), bucket)
+
+    def _index(self, old: Bucket, bucket: Bucket) -> None:
+        """Update the tables by bucket id. The commit thread reads them, so a stored bucket must
+        not be in `gone` even for a moment."""
+        stored = bucket.stored_buckets()
+        ended = range(old.generations_gone + 1, bucket.generations_gone + 1)
+        for bucket_id in [*old.stored_buckets(), *(Bucket(old.name, g).bucket_id for g in ended)]:
+            if bucket_id not in stored:
+                self.gone[bucket_id] = bucket.name
+                self.by_id.pop(bucket_id, None)
+                self.retained.pop(bucket_id, None)
+        self.by_id.update(stored)
+        self.retained.update({each.bucket.bucket_id: each for each in bucket.retained})
+        self.live.pop(old.bucket_id, None)
+        self.doubtful.discard(old.bucket_id)
         if bucket.is_there:
-            self.by_id[bucket.bucket_id] = bucket
+            self.live[bucket.bucket_id] = bucket
+            self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:
                 self.doubtful.add(bucket.bucket_id)
-        for generation in range(known + 1, bucket.generations_gone + 1):
-            self.gone[Bucket(bucket.name, generation).bucket_id] = bucket.name
+        for bucket_id in stored:
+            self.gone.pop(bucket_id, None)  # Only a deletion by an older release puts it there.
+        (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
 
     def _count(self, state: Bucket, size: int) -> None:
         """Add the size of a state to that of its bucket."""
@@ -282,3 +328,10 @@ class BucketTable:
             self.sizes[bucket_id] += size
             if not self.sizes[bucket_id]:
                 del self.sizes[bucket_id]
+
+
+def _digested(state: Bucket) -> bytes:
+    """Encode a state for the digest, as older releases do whenever they may be members."""
+    if state.is_retaining:
+        return BUCKET.encode(state)
+    return FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:_COMMON_FIELDS])

@@ -52,6 +52,9 @@ REDUNDANCY_REPORTS = 6
 FULL_CLUSTERS = REDUNDANCY_REPORTS
 """Fragments are freed during a ring change, and holders with little free space convert in turn."""
 
+RETAINED_BUCKETS = REDUNDANCY_REPORTS
+"""Members retain the data of a deleted bucket until it is purged or undeleted."""
+
 SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
 """The oldest and the newest version that this release speaks."""
 

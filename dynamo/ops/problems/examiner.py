@@ -244,7 +244,7 @@ class Examiner:
 
     def _crowded(self) -> dict[str, int]:
         """Return the names of files with many concurrent versions, and how many they have."""
-        buckets = self._kernel.storage.buckets.by_id
+        buckets = self._kernel.storage.buckets.live
         return {
             f"{buckets[bucket_id].name}/{key.decode()}": count
             for (bucket_id, key), count in self._records.crowded.items()

@@ -85,7 +85,7 @@ class RoomWatch:
 
     async def _count(self) -> int | None:
         """Count the buckets, and return their size. Return None if no member answers."""
-        buckets = list(self.buckets.by_id.values())
+        buckets = list(self.buckets.live.values())
         self._counted_at = self.totals.clock.seconds()
         found = await self.totals.of(buckets) if buckets else {}
         self._largest = sorted(found.items(), key=lambda item: (-item[1].bytes, item[0]))

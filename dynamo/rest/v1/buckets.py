@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.description import Returned, describe
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
@@ -28,6 +28,7 @@ from dynamo.rest.write_headers import refuse_unheeded
 from dynamo.text.moments import timestamp
 from dynamo.text.values import SIZE
 
+_PURGE: Named = {"purge": about(bool, "Free the data at once, so that it cannot be restored.")}
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
 
@@ -173,17 +174,23 @@ class BucketsApi:
     @describe(
         "Buckets",
         needs="DeleteBucket",
+        query=_PURGE,
         headers=RETRY,
         answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
         errors=(Replaced,),
     )
     async def delete_bucket(self, request: Request, bucket: str) -> Answer:
-        """Delete a bucket with all its files."""
+        """Delete a bucket with all its files. It can be restored during the grace period."""
         name = decode_bucket(bucket)
-        read_query(request, NO_PARAMETERS)
+        purge = read_query(request, _PURGE).get("purge", "false")
+        if purge not in ("true", "false"):
+            raise BadRequest("bad_parameter", "purge must be true or false.")
         refuse_unheeded(request.head.fields)
         node, _ = await self.coordinator.delete_bucket(
-            name, attempt=read_attempt(request), client_left=request.has_client_left
+            name,
+            purge=purge == "true",
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
         )
         return Answer(204, _coordinated_by(node))
 

@@ -155,7 +155,7 @@ class Oracle:
             return False
         if self.rings.why_not_steady() or set(self.world.running()) != set(self.world.present()):
             return False
-        if self._unequal_now() or self._keeps_for_dead_uploads():
+        if self._unequal_now() or self._keeps_for_dead_uploads() or self._awaits_purge():
             return False
         return self._codes.has_recovered()
 
@@ -166,6 +166,14 @@ class Oracle:
             self._codes.check()
             self.world.run_for(STEP_S)  # Freed chunks are deleted.
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
+
+    def _awaits_purge(self) -> bool:
+        """Return True if a deleted bucket is retained, and its grace period ends within the run."""
+        return any(
+            host.node.buckets.retained
+            for host in self.world.hosts.values()
+            if host.node is not None and host.config.limits.deleted_bucket_grace < SETTLE_S
+        )
 
     def _keeps_for_dead_uploads(self) -> bool:
         """Return True if a node has yet to notice that an upload has ended with its process."""

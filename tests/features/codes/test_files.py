@@ -166,7 +166,7 @@ def test_tasks_do_not_rest_long_if_a_restarted_node_may_not_step_them_at_first()
 def test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record() -> None:
     cluster = CodedCluster()
     cluster.store()
-    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("b"))
+    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("b", purge=True))
     cluster.work()
     assert len(cluster.placed()) == 6
     for node in cluster.up:

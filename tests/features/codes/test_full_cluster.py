@@ -118,7 +118,7 @@ def test_a_conversion_that_does_not_fit_waits_until_files_are_deleted() -> None:
 def test_a_deleted_bucket_that_waits_for_a_node_is_reported() -> None:
     cluster = with_files(1)
     cluster.cut("n4")
-    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("b"))
+    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("b", purge=True))
     cluster.work()
     assert ("freeing_waits", "note") in problems(cluster)
 

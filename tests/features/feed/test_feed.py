@@ -476,7 +476,7 @@ def test_a_position_lasts_for_a_week_and_then_all_is_freed():
 def test_a_position_ends_with_its_bucket():
     cluster = TestCluster(3)
     reader, coordinator = Reader(cluster), cluster.nodes["n1"].coordinator
-    cluster.run(coordinator.delete_bucket("b"))
+    cluster.run(coordinator.delete_bucket("b", purge=True))
     cluster.run(coordinator.create_bucket("b", BucketProperties()))
     trim(cluster)
     assert rows_of(cluster.nodes["n2"]) == []

@@ -337,7 +337,7 @@ def test_bucket_cleanup_frees_the_data_of_deleted_buckets() -> None:
             )
     cluster.pass_time(1)
     put(cluster, "n1", "new", bytes(3_000_000))
-    delete(cluster, "n2")
+    cluster.run(cluster.nodes["n2"].coordinator.delete_bucket("new", purge=True))
     for node in cluster.nodes.values():
         reaper = node.background.bucket_cleanup
         assert reaper.progress() == (0, 0)

@@ -106,7 +106,7 @@ def test_deleted_buckets_and_rights_leave_room_for_others() -> None:
         delete(cluster, bucket.name)
     for node in cluster.nodes.values():
         table = node.buckets
-        assert [table.sizes[each] for each in table.by_id] == [size_of(table.get("b"))]
+        assert [table.sizes[each] for each in table.live] == [size_of(table.get("b"))]
 
 
 def test_rights_count_for_the_owner_of_their_bucket() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partialmethod
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from dynamo.errors import NotReady, QuorumNotMet
 from dynamo.features.access.rules.entries import Right
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.versions import VERSIONING
@@ -20,6 +22,14 @@ from tests.support.logs import hearing
 
 ALONE = ("n1", "n3", "n5")
 OTHERS = ("n2", "n4", "n6", "n7")
+
+
+@pytest.fixture(autouse=True, params=[False, True], ids=["retained", "purged"])
+def purges(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    """Run each test with both kinds of deletion."""
+    deletion = partialmethod(BucketOperations.delete_bucket, purge=request.param)
+    monkeypatch.setattr(BucketOperations, "delete_bucket", deletion)
+    return bool(request.param)
 
 
 def link(cluster: TestCluster, here: Iterable[str], there: Iterable[str], *, up: bool) -> None:
@@ -335,7 +345,7 @@ def test_the_log_does_not_say_that_a_deleted_file_is_in_the_new_bucket(conflicts
     assert {event["key"] for event in events if "key" in event} == {repr(b"there")}
 
 
-def test_a_file_that_was_deleted_in_the_new_bucket_does_not_come_back() -> None:
+def test_a_file_that_was_deleted_in_the_new_bucket_does_not_come_back(purges: bool) -> None:
     """A node that had it is slower to clean up. The tombstone waits for that node."""
     cluster = made_again()
     key = key_of(cluster, "n1", "n3")
@@ -349,6 +359,10 @@ def test_a_file_that_was_deleted_in_the_new_bucket_does_not_come_back() -> None:
     cluster.pass_time(5)
     assert cluster.reap() > 0
     clean_up(cluster, "n3")
+    if not purges:
+        assert cluster.reap() > 0
+        cluster.run(cluster.nodes["n2"].coordinator.deleted_buckets.purge("b"))
+        clean_up(cluster)
     assert cluster.live("n2", key, r=3) == ()
     assert cluster.reap() == 0
 
@@ -368,7 +382,7 @@ def test_the_newest_version_counts_if_the_new_bucket_has_no_versioning(hints_fir
     assert cluster.live("n2", "deleted", r=3) == ()
 
 
-def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets() -> None:
+def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets(purges: bool) -> None:
     cluster = made_again(n=1)
     node = cluster.nodes["n1"]
     ring, new_id = cluster.ring, cluster.nodes["n2"].buckets.get("b").bucket_id
@@ -386,9 +400,9 @@ def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets() -> No
     cluster.believe("n7", "dead")
     hear(cluster)
     cluster.run(cluster.nodes["n1"].coordinator.create_bucket("other", BucketProperties()))
-    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("other"))
+    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("other", purge=True))
     clean_up(cluster, "n1")
-    assert node.background.bucket_cleanup.progress() == (1, 1)
+    assert node.background.bucket_cleanup.progress() == (1, int(purges))
     cluster.believe("n7", "alive")
     clean_up(cluster, "n1")
-    assert node.background.bucket_cleanup.progress() == (2, 0)
+    assert node.background.bucket_cleanup.progress() == (1 + purges, 0)

@@ -3,6 +3,7 @@ import {html} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
 import {clientLines} from "./client_lines.js";
+import {undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
 import {closeFolder} from "./file_listing.js";
 import {linkTo, readable} from "./file_names.js";
@@ -55,7 +56,7 @@ export async function deleteBucket({name, objects, versions}, changed) {
     isReady: ({typed}) => isEmpty || typed === name || typed === shown,
     content: () => (isEmpty
       ? html`<p>The bucket is empty.</p>`
-      : html`<p>This deletes ${what} in it, on all nodes. Nobody can bring them back.</p>
+      : html`<p>This deletes ${what} in it, on all nodes. ${undoHint()}</p>
         <label>Type <b><bdi>${shown}</bdi></b> to confirm
           <input name="typed" autofocus autocomplete="off"></label>`),
     act: async () => {

@@ -4,6 +4,7 @@ import {get} from "./api.js";
 import {redraw} from "./drawing.js";
 import {deleteBucket, makeBucket, showPrograms} from "./bucket_dialogs.js";
 import {showRights} from "./bucket_rights.js";
+import {loadDeletedBuckets} from "./deleted_buckets.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, day, files, size} from "./format.js";
 import {mayMakeBuckets, owns, readRights, session} from "./session.js";
@@ -17,7 +18,7 @@ export const buckets = {list: null, error: "", begin: ""};
 
 export async function loadBuckets() {
   try {
-    const [told] = await Promise.all([get("v1/buckets"), readRights()]);
+    const [told] = await Promise.all([get("v1/buckets"), readRights(), loadDeletedBuckets()]);
     buckets.list = told.buckets;
     buckets.error = "";
   } catch (error) {

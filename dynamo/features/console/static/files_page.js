@@ -3,6 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {bucketCard, bucketList, bucketNamed, buckets, bucketTable, loadBuckets, newBucketButton, opennessOf} from "./bucket_list.js";
 import {letKeyOwn} from "./bucket_dialogs.js";
+import {deletedBucketsCard} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
 import {chosenFiles, readDrop} from "./dropped_files.js";
 import {fileDetails, openFile} from "./file_details.js";
@@ -64,6 +65,7 @@ export function show(path) {
       <section class="card list" aria-label=${bucket ? "Files" : "Buckets"}>${bucket ? fileTable(key) : start()}</section>
       ${key === null ? nothing : fileDetails()}
     </div>
+    ${bucket ? nothing : deletedBucketsCard(loadBuckets)}
   </div>`;
 }
 

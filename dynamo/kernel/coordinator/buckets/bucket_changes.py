@@ -13,7 +13,7 @@ only. Ballots order the requests that change the same bucket
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -35,20 +35,23 @@ from dynamo.errors import (
     TooLarge,
 )
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
+from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_left import never_leaves, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt
-from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
+from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, bucket_purged, tell_nobody
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import (
     CLOSING,
     DOCUMENTS_BYTES_MAX,
     GENERATIONS_MAX,
     Bucket,
     BucketProperties,
+    RetainedBucket,
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
@@ -57,6 +60,7 @@ from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, BucketForward
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 
 AWAY_S = 1.0
@@ -78,6 +82,9 @@ class BucketCoordinator:
     rng: Random
     tell: Tell = tell_nobody
     older: OlderMembers | None = None
+    grace_s: float = 0.0
+    """Seconds for which a deleted bucket is retained."""
+    consensus: BucketConsensus = attrs.field(init=False)
     register: BucketRegister = attrs.field(init=False)
     ballots: BucketBallots = attrs.field(init=False)
 
@@ -89,6 +96,7 @@ class BucketCoordinator:
             self.stamps,
             self.older,
         )
+        self.consensus = BucketConsensus(self.register, self.rng)
         self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
@@ -141,7 +149,7 @@ class BucketCoordinator:
         """Return all buckets that this node knows, sorted by name."""
         if self.view.was_away():
             await self.catch_up()
-        names = {*(bucket.name for bucket in self.table.by_id.values()), *self.table.unstored}
+        names = {*(bucket.name for bucket in self.table.live.values()), *self.table.unstored}
         known = map(self.table.get, sorted(names))
         return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
 
@@ -174,7 +182,7 @@ class BucketCoordinator:
         until = self._deadline()
         while True:
             known = await self._latest(name, until, client_left)
-            if (done := _earlier_stamp(known, attempt)) is not None:
+            if (done := earlier_stamp(known, attempt)) is not None:
                 if not known.is_there:
                     raise Replaced
                 return await self._answer_again(known, done, until)
@@ -186,7 +194,7 @@ class BucketCoordinator:
                     changed = await self._change(known, edit, attempt, until, client_left)
                     return BucketClaimReply(self.view.name, changed, False)
                 continue  # The bucket was deleted meanwhile.
-            _require_generation(known)
+            require_generation(known)
             stamp = self._stamp(known)
             may_have_rivals = not known.is_entry or name.startswith(CONTESTED)
             intent = known.intend(stamp) if may_have_rivals else known
@@ -199,10 +207,11 @@ class BucketCoordinator:
             if node is not None and (not may_have_rivals or await self._announce(intent, until)):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
-                await self.register.publish(wanted, until)
+                if (made := await self._publish_creation(known, wanted, until)) is None:
+                    continue
                 if not wanted.is_entry:
                     self.tell(bucket_made(name, self.view.name))
-                return BucketClaimReply(node, wanted, True)
+                return BucketClaimReply(node, made, True)
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
@@ -238,7 +247,7 @@ class BucketCoordinator:
         known = await self._latest(name, until, client_left)
         if not known.is_there:
             raise NoSuchBucket(name)
-        if _earlier_stamp(known, attempt) is not None:
+        if earlier_stamp(known, attempt) is not None:
             # That try may have told only some members.
             await self.register.publish(known, until)
             return known
@@ -262,18 +271,20 @@ class BucketCoordinator:
         name: str,
         *,
         require: Callable[[Bucket], None] = lambda bucket: None,
+        purge: bool = False,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
         """Delete the present generation of a bucket. A bucket created later is not affected.
 
+        Its data is retained for the grace period, unless `purge` is true.
         `require` gets the latest state of the bucket, and may refuse by an error. Raises `Replaced`
         if the client repeats the request and the bucket was made again since. Also raises
         `ClientLeft`, `NoSuchBucket` and `QuorumNotMet`.
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)
-        if (done := _earlier_stamp(known, attempt)) is not None:
+        if (done := earlier_stamp(known, attempt)) is not None:
             if known.is_there:
                 raise Replaced
             return await self._answer_again(known, done, until)
@@ -281,11 +292,58 @@ class BucketCoordinator:
             raise NoSuchBucket(name)
         require(known)
         stamp = self._stamp(known)
-        gone = _remember(known.delete(stamp), attempt, stamp)
+        gone = _remember(self._deletion(known, stamp, 0 if purge else self.grace_s), attempt, stamp)
         await self.register.publish(gone, until)
         if not gone.is_entry:
             self.tell(bucket_deleted(name, self.view.name))
+            await self._purge_unwanted(gone, until)
         return BucketClaimReply(self.view.name, gone, False)
+
+    def can_retain(self) -> bool:
+        """Return True if no member would free a deleted bucket on its own."""
+        return bool(self.table.retaining) or self.view.protocol.all_speak(RETAINED_BUCKETS)
+
+    def _deletion(self, known: Bucket, stamp: int, grace_s: float) -> Bucket:
+        if known.is_entry or not self.can_retain():
+            return known.delete(stamp)
+        # Even without a grace period, only consensus may free the data. A concurrent deletion may
+        # have retained the bucket, and an undelete may follow that one.
+        until_ms = self.stamps.wall_ms() + round(grace_s * 1000) if grace_s else 0
+        return retention.delete(known, stamp, until_ms)
+
+    async def _purge_unwanted(self, gone: Bucket, until: float) -> None:
+        """Purge what a deletion does not retain. If that fails, `BucketExpiry` does it later."""
+        chosen = retention.excess_of_name(gone) + [r for r in gone.retained if not r.until_ms]
+        with suppress(QuorumNotMet, NotReady):
+            if chosen and any(each.until_ms for each in await self.purge(gone, chosen, until)):
+                why = "too many deleted buckets have this name"
+                self.tell(bucket_purged(gone.name, self.view.name, why, is_forced=True))
+
+    async def purge(
+        self, known: Bucket, chosen: Sequence[RetainedBucket], until: float
+    ) -> list[RetainedBucket]:
+        """Let all members free these retained buckets. Return those that no undelete has saved."""
+        derive = partial(retention.purge, generations={each.generation for each in chosen})
+        stored = (await self.consensus.decide(known, derive, until)).stored_buckets()
+        return [each for each in chosen if each.bucket.bucket_id not in stored]
+
+    async def _publish_creation(self, known: Bucket, wanted: Bucket, until: float) -> Bucket | None:
+        """Publish and return the generation after `known`. Return None if an undelete took it."""
+        if not known.retained:
+            await self.register.publish(wanted, until)
+            return wanted
+
+        def derive(state: Bucket) -> Bucket:
+            return state if is_taken(state) else state.merge(wanted)
+
+        def is_taken(state: Bucket) -> bool:
+            return any(
+                each.generation == wanted.generation and each.data_generation
+                for each in (state, *state.stored_buckets().values())
+            )
+
+        decided = await self.consensus.decide(known, derive, until)
+        return None if is_taken(decided) else wanted.with_vote(decided.vote)
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
         """Make a deleted bucket again, and return its latest state.
@@ -299,7 +357,8 @@ class BucketCoordinator:
             return known
         restored = known.restore()
         await self._keep_rights(known.bucket_id, restored.bucket_id)
-        await self.register.publish(restored, until)
+        if await self._publish_creation(known, restored, until) is None:
+            return await self.register.latest(name, until)
         log.warn(
             "Bucket {name} is there again. After its deletion, clients stored files in it through "
             "nodes that were cut off from most others.",
@@ -323,7 +382,7 @@ class BucketCoordinator:
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 
     def _require_room(self, known: Bucket, wanted: Bucket) -> None:
-        self.limits.require_room(self.table.by_id, self.table.sizes, known, wanted)
+        self.limits.require_room(self.table.live, self.table.sizes, known, wanted)
 
     async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
         """Return the latest state of a bucket, provided that the client still waits.
@@ -409,7 +468,7 @@ class BucketCoordinator:
         return self.clock.seconds() + self.defaults.timeout
 
 
-def _require_generation(known: Bucket) -> None:
+def require_generation(known: Bucket) -> None:
     """Raise `BadRequest` if a name has no generation left."""
     if known.generation == GENERATIONS_MAX:
         raise BadRequest(
@@ -419,7 +478,7 @@ def _require_generation(known: Bucket) -> None:
         )
 
 
-def _earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:
+def earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:
     """Return the stamp of an earlier try of the same request, None if there was none."""
     return None if attempt is None else dict(known.changes).get(attempt.write)
 

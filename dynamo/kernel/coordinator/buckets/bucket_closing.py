@@ -82,6 +82,7 @@ class BucketClosing:
             return await self.buckets.delete(
                 name,
                 require=lambda known: require_closed(known.properties),
+                purge=True,
                 attempt=attempt,
                 client_left=client_left,
             )

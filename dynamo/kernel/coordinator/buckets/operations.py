@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
+from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
 from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt
@@ -20,6 +21,7 @@ class BucketOperations:
         self.replicas, self.locks = replicas, locks
         self.buckets, self.totals = replicas.buckets, replicas.totals
         self.closing = BucketClosing(replicas)
+        self.deleted_buckets = DeletedBuckets(replicas)
 
     async def create_bucket(
         self,
@@ -77,10 +79,11 @@ class BucketOperations:
         self,
         name: str,
         *,
+        purge: bool = False,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
-        """Delete a bucket with all its files.
+        """Delete a bucket with all its files. Unless `purge` is true, it can be undeleted.
 
         Raises `NoSuchBucket` and `QuorumNotMet`, and the refusal of `locks` if there are files.
         """
@@ -96,7 +99,9 @@ class BucketOperations:
             return await self.delete_empty_bucket(
                 name, refusal, attempt=attempt, client_left=client_left
             )
-        made = await self.buckets.delete(name, attempt=attempt, client_left=client_left)
+        made = await self.buckets.delete(
+            name, purge=purge, attempt=attempt, client_left=client_left
+        )
         return made.coordinator, made.bucket
 
     async def delete_empty_bucket(

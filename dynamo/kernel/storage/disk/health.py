@@ -52,6 +52,8 @@ class DiskHealth:
         self._moved_at: dict[str, float] = {}
         """The time at which each part has last ended a call, or has ceased to be idle."""
         self._full_at: float | None = None
+        self.refused_at = float("-inf")
+        """The last time that a write was refused for lack of space."""
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
         self.bytes_per_day: int | None = None
@@ -102,7 +104,7 @@ class DiskHealth:
         """Note that a part of the disk could not do its work."""
         self.faults[part] += 1
         if isinstance(fault, StorageFull):
-            self._full_at = self._seconds()
+            self._full_at = self.refused_at = self._seconds()
         else:
             self._last[part] = (self._seconds(), str(fault))
 

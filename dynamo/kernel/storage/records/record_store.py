@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock, succeed
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, DynamoError, NoSuchBucket, StorageFull
+from dynamo.errors import Corrupt, DynamoError, StorageFull
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, Version, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
@@ -173,8 +173,7 @@ class RecordStore(RecordReader):
         table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            if bucket_id in self.buckets.gone:
-                raise NoSuchBucket(self.buckets.gone[bucket_id])
+            self.buckets.refuse_deleted(bucket_id)
             self.leave_spent_epoch(txn)
             known = old = load_for_write(txn, effects, table, bucket_id, key)
             other = load_for_write(txn, effects, beside, bucket_id, key)

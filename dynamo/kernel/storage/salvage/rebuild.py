@@ -116,6 +116,9 @@ class Rebuild:
 
     stray_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
     gaps: dict[str, list[Gap]] = attrs.field(factory=lambda: defaultdict(list))
+    retaining: list[bytes] = attrs.field(factory=list, init=False)
+    """The bucket names with retained or undeleted data."""
+
     _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
     _ranges: row_keys.Ranges = attrs.field(factory=row_keys.Ranges)
     _unconfirmed: set[bytes] = attrs.field(factory=set)
@@ -135,7 +138,9 @@ class Rebuild:
         for row, data in self._rows("buckets"):
             with suppress(Corrupt):
                 bucket = STATE.decode(row, data)
-                self._buckets[bucket.bucket_id] = bucket
+                self._buckets |= {bucket.bucket_id: bucket, **bucket.stored_buckets()}
+                if bucket.is_retaining:
+                    self.retaining.append(row)
         self._in_batches(self._rows(PLACES), self._check_entry)
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:

@@ -132,6 +132,8 @@ def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> No
     store_format.check_format(number, [])
     # If the format is lost, the rows may be of any that this release knows.
     store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
+    for name in rebuild.retaining:
+        store_format.mark_retaining(txn, name, True)
     for row, said in given.facts.items():
         write_fact(txn, row, said)
     is_whole = not rebuild.gaps["meta"]

@@ -17,7 +17,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.errors import NotReady
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.reservations import OPEN_MAX, Reservations
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -90,8 +90,7 @@ class DotReserver:
         actor epoch. The caller then waits for `renew` and tries again.
         """
         bucket_id, _ = record_id
-        if bucket_id in self.records.buckets.gone:
-            raise NoSuchBucket(self.records.buckets.gone[bucket_id])
+        self.records.buckets.refuse_deleted(bucket_id)
         held, is_lost = self.records.read_replaced(*record_id, whole=False)
         min_counter, stamp = actor_epochs.min_dot(self.records.engine.view(), self.actor())
         known = held.merge(more or EMPTY, latest=latest)

@@ -47,6 +47,13 @@ BARRIER = b"format 05"
 """A row that earlier releases take for format 5, and that this one ignores. It exists while the
 layout has hosts with several members. Unlike a format it can go again."""
 
+RETENTION_BARRIER = b"format 09"
+"""The same for releases before 0.5.0, which would free retained and undeleted buckets."""
+
+RETAINING = b"retaining:"
+"""Begins the rows of `meta` with the bucket names that need `RETENTION_BARRIER`."""
+
+_BARRIERS = (BARRIER, RETENTION_BARRIER)
 _REMEMBERED = "store format"
 
 
@@ -57,7 +64,7 @@ def row_of(number: int) -> bytes:
 
 def format_in(rows: Iterable[bytes]) -> int:
     """Return the highest format that these keys of `meta` name, or 0 if they name none."""
-    named = [row for row in rows if row.startswith(PREFIX) and row != BARRIER]
+    named = [row for row in rows if row.startswith(PREFIX) and row not in _BARRIERS]
     ends = [row.removeprefix(PREFIX).strip() or b"1" for row in named]
     return max((int(end) for end in ends if end.isdigit()), default=0)
 
@@ -81,6 +88,17 @@ def raise_format(txn: Transaction, number: int) -> None:
             txn.delete("meta", row)
         txn.put("meta", row_of(number), ROW_FORMAT)
     txn.remembered[_REMEMBERED] = number
+
+
+def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
+    """Note whether a bucket name needs `RETENTION_BARRIER`, which stays while any name does."""
+    if is_retaining:
+        txn.put("meta", RETAINING + name, ROW_FORMAT)
+        txn.put("meta", RETENTION_BARRIER, ROW_FORMAT)
+        return
+    txn.delete("meta", RETAINING + name)
+    if not any(txn.scan("meta", RETAINING, after_prefix(RETAINING))):
+        txn.delete("meta", RETENTION_BARRIER)
 
 
 def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
@@ -110,7 +128,9 @@ def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def _rows(view: View) -> list[bytes]:
-    return [row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)) if row != BARRIER]
+    return [
+        row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)) if row not in _BARRIERS
+    ]
 
 
 def _is_sealed(row: bytes, data: bytes) -> bool:

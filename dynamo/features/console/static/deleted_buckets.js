@@ -1,0 +1,54 @@
+// The deleted buckets that can still be restored.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, send} from "./api.js";
+import {openDialog} from "./dialog.js";
+import {readable} from "./file_names.js";
+import {duration, size, time} from "./format.js";
+import {seesCluster} from "./session.js";
+
+const PATH = "v1/deleted-buckets";
+const SHOWN = 100;
+
+/** The node's last answer, or null if the visitor cannot get one. */
+let retained = null;
+
+export async function loadDeletedBuckets() {
+  retained = seesCluster() ? await get(PATH).catch(() => null) : null;
+}
+
+/** Return a sentence that says whether the deletion of a bucket can be undone. */
+export function undoHint() {
+  if (!retained) return "Only an administrator may be able to restore the bucket, for a limited time.";
+  if (!retained.grace_seconds) return "This cannot be undone.";
+  return `You can restore the bucket for ${duration(retained.grace_seconds)}, unless disk space runs low.`;
+}
+
+function confirmAction({name, id}, action, changed) {
+  const isPurge = action === "purge";
+  const label = isPurge ? "Purge" : "Restore";
+  openDialog({
+    title: html`${label} <bdi>${readable(name)}</bdi>?`,
+    button: `${label} bucket`,
+    isDangerous: isPurge,
+    content: () => html`<p>${isPurge ? "This frees all its files. It cannot be undone."
+      : "The bucket returns with its files, settings and permissions. Its name must be free."}</p>`,
+    act: async () => {
+      await send("POST", `${PATH}/${encodeURIComponent(name)}/${action}?id=${id}`);
+      await changed();
+    },
+  });
+}
+
+/** Return the card with the deleted buckets, if there are any. `changed()` reloads all buckets. */
+export function deletedBucketsCard(changed) {
+  if (!retained?.buckets.length) return nothing;
+  return html`<section class="card" aria-label="Deleted buckets"><h2>Deleted buckets</h2><table>
+    <thead><tr><th>Name</th><th class="number">Size</th><th class="number wide">Deleted</th>
+      <th class="number wide">Kept until</th><th class="number">Actions</th></tr></thead>
+    <tbody>${retained.buckets.slice(0, SHOWN).map(bucket => html`<tr>
+      <th scope="row"><bdi>${readable(bucket.name)}</bdi></th><td class="number">${size(bucket.bytes)}</td>
+      <td class="number wide dim">${time(bucket.deleted)}</td><td class="number wide dim">${time(bucket.expires)}</td>
+      <td class="number"><button class="quiet" @click=${() => confirmAction(bucket, "undelete", changed)}>Restore</button>
+        <button class="quiet" @click=${() => confirmAction(bucket, "purge", changed)}>Purge</button></td></tr>`)}</tbody>
+  </table>${retained.buckets.length > SHOWN ? html`<p class="dim"><code>dynamo bucket ls --deleted</code> lists the rest.</p>` : nothing}</section>`;
+}

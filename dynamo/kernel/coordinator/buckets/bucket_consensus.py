@@ -1,0 +1,63 @@
+"""Paxos for the transitions of a bucket name that exclude each other.
+
+While a name has retained buckets, a purge excludes an undelete, and an undelete excludes another
+use of the same generation. A merge cannot choose between them afterwards, because a purge frees
+data. So the next state is first only a proposal in `Bucket.vote`, and has no effect until it is
+chosen. docs/internals/kernel/undelete.md has the proof.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from dynamo.errors import NotReady
+from dynamo.kernel.coordinator.buckets.bucket_ballots import PAUSE_S
+from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
+from dynamo.kernel.model.bucket import Bucket, BucketVote
+from dynamo.kernel.model.retention import revives_purged_data
+
+
+@attrs.define(eq=False)
+class BucketConsensus:
+    """The proposer. The other members only merge states."""
+
+    register: BucketRegister
+    rng: Random
+
+    async def decide(
+        self, known: Bucket, derive: Callable[[Bucket], Bucket], until: float
+    ) -> Bucket:
+        """Choose and publish the state that `derive` returns for the latest one, and return it.
+
+        `derive` may be called several times, also with its own result, and may refuse by an error.
+        Raises `QuorumNotMet` or `NotReady` at `until`, in seconds of the clock.
+        """
+        register, clock = self.register, self.register.clock
+        while True:
+            ballot = (known.vote.promised[0] + 1, self.rng.randbytes(16))
+            known = await register.spread(known.with_vote(BucketVote(ballot)), until)
+            if known.vote.promised == ballot:
+                earlier = known.vote.proposal
+                if earlier is not None and revives_purged_data(known, earlier):
+                    earlier = None  # An older release has deleted the bucket without retention.
+                proposal = earlier or replace(derive(known), vote=BucketVote())
+                vote = BucketVote(ballot, ballot, proposal)
+                known = await register.spread(known.with_vote(vote), until)
+                if known.vote.promised == ballot:
+                    known = known.merge(proposal).with_vote(BucketVote(ballot, ballot))
+                    await register.publish(known, until)
+                    if earlier is None:
+                        return known
+                    continue
+            if clock.seconds() + 2 * PAUSE_S[1] >= until:
+                raise NotReady(
+                    f"Other requests kept changing the bucket {known.name!r}. This change may "
+                    "still take effect. Try again."
+                )
+            await deferLater(clock, self.rng.uniform(*PAUSE_S))  # type: ignore[arg-type]
+            known = known.merge(register.table.get(known.name))

@@ -1,0 +1,65 @@
+"""The transitions of a deleted bucket whose data is retained: delete, undelete and purge.
+
+An undelete starts a new generation that stores its keys under the old bucket id. So no data moves,
+and a late copy of the deletion cannot affect it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+
+from msgspec.structs import replace
+
+from dynamo.kernel.model.bucket import CLOSING, Bucket, RetainedBucket
+from dynamo.kernel.model.bucket_limits import BucketLimits, size_of
+
+PER_NAME_MAX = 8
+"""The number of deleted buckets that are retained under one name. They share one message."""
+
+
+def delete(state: Bucket, stamp: int, until_ms: int) -> Bucket:
+    """Return the deleted state, which retains the bucket until `until_ms`."""
+    added = RetainedBucket(state.without_history(), stamp, until_ms)
+    return replace(state.delete(stamp), retained=(*state.retained, added))
+
+
+def purge(state: Bucket, generations: Container[int]) -> Bucket:
+    """Return the state that no longer retains these generations."""
+    rest = tuple(each for each in state.retained if each.generation not in generations)
+    return replace(state, retained=rest)
+
+
+def undelete(state: Bucket, retained: RetainedBucket, stamp: int) -> Bucket:
+    """Return the state in which a retained bucket exists again. The name must be free."""
+    old, properties = retained.bucket, retained.bucket.properties
+    if properties.document(CLOSING):
+        properties = properties.with_documents(max(stamp, old.revision + 1), {CLOSING: ""})
+    created = purge(state, [old.generation]).create(stamp, old.created_ms, properties)
+    return replace(created, data_generation=old.data_generation or old.generation)
+
+
+def revives_purged_data(state: Bucket, proposal: Bucket) -> bool:
+    """Return True if `proposal` undeletes a bucket that `state` no longer retains."""
+    is_undelete = proposal.generation > state.generation and proposal.data_generation > 0
+    return is_undelete and proposal.bucket_id not in state.stored_buckets()
+
+
+def excess_of_name(state: Bucket) -> list[RetainedBucket]:
+    """Return the retained buckets beyond `PER_NAME_MAX`.
+
+    The oldest is spared. If a faulty program creates and deletes a name in a loop, it has the data.
+    """
+    return [each for each in state.retained if each.until_ms][1 : 1 - PER_NAME_MAX]
+
+
+def excess_of_cluster(
+    retained: Iterable[RetainedBucket], limits: BucketLimits
+) -> list[RetainedBucket]:
+    """Return the retained buckets that exceed the limits. The oldest are spared here too, so that
+    a flood of deletions cannot displace earlier ones."""
+    ordered, size = sorted(retained, key=lambda each: each.stamp), 0
+    for count, each in enumerate(ordered):
+        size += size_of(each.bucket)
+        if count >= limits.buckets or size > limits.settings_bytes:
+            return ordered[count:]
+    return []

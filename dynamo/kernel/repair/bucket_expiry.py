@@ -1,0 +1,113 @@
+"""Purges retained buckets when their grace period ends, or when this member runs out of space.
+
+Clocks and thresholds only decide when a purge is proposed. Consensus decides whether it happens.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.errors import DynamoError
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.events import bucket_purged
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model import retention
+from dynamo.kernel.model.bucket import RetainedBucket
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.health import REMEMBERED_S, DiskHealth
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.log import make_logger
+
+LOW_SHARE, LOW_BYTES = 0.1, 1024**3
+"""A disk is low on space if both less than this share and less than this size are usable."""
+
+SETTLE_S = 10.0
+"""Seconds that a purge gets to show as free space, before a shortage causes the next one."""
+
+TURN_S = 3.0
+"""Seconds that a member leaves to each member that ranks before it, so that they seldom compete."""
+
+BATCH = 64
+"""The most names that one step purges."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class BucketExpiry:
+    """The part of `BucketCleanup` that ends the retention of deleted buckets."""
+
+    buckets: BucketCoordinator
+    records: RecordStore
+    health: DiskHealth
+    _due_since: dict[str, float] = attrs.field(factory=dict)
+    _settled_at: float = float("-inf")
+
+    def note_freed(self) -> None:
+        """Note that records were just deleted, so the measured free space is out of date."""
+        self._settled_at = self.buckets.clock.seconds() + SETTLE_S
+
+    async def step(self) -> bool:
+        """Purge some buckets that are due. Return True if there were any."""
+        try:
+            return await self._relieve_shortage() or await self._expire()
+        except DynamoError as error:
+            log.debug("Deleted buckets cannot be purged yet: {why}", why=error)
+            return False
+
+    async def _expire(self) -> bool:
+        table, now = self.buckets.table, self.buckets.clock.seconds()
+        excess = retention.excess_of_cluster(table.retained.values(), self.buckets.limits)
+        unwanted, now_ms = {each.bucket.bucket_id for each in excess}, self.buckets.stamps.wall_ms()
+        due: dict[str, tuple[list[RetainedBucket], str]] = {}
+        for state in map(table.get, sorted(table.retaining)):
+            if expired := [each for each in state.retained if each.until_ms <= now_ms]:
+                due[state.name] = expired, "its grace period has ended"
+            elif surplus := retention.excess_of_name(state) or [
+                each for each in state.retained if each.bucket.bucket_id in unwanted
+            ]:
+                due[state.name] = surplus, "too many deleted buckets are retained"
+            elif state.vote.proposal is not None:
+                due[state.name] = [], ""  # An empty purge completes an abandoned proposal.
+        self._due_since = {name: self._due_since.get(name, now) for name in due}
+        names = [name for name, since in self._due_since.items() if now > since + self._delay(name)]
+        for name in names[:BATCH]:
+            del self._due_since[name]
+            await self._purge(name, *due[name])
+        return bool(names)
+
+    def _delay(self, name: str) -> float:
+        view = self.buckets.view
+        order = list(filter(view.is_healthy, self.buckets.register.ranking(name)))
+        return TURN_S * [*order, view.name].index(view.name)
+
+    async def _relieve_shortage(self) -> bool:
+        """Purge the oldest deletions, until their size covers the shortage."""
+        table = self.buckets.table
+        if not table.retained or (missing := self._missing_bytes()) <= 0:
+            return False
+        sizes = self.records.bucket_sizes()
+        why = f"{host_of(self.buckets.view.name)} is low on disk space"
+        for each in sorted(table.retained.values(), key=lambda each: each.stamp)[:BATCH]:
+            await self._purge(each.bucket.name, [each], why)
+            self.note_freed()
+            missing -= sizes.get(each.bucket.bucket_id, (0, 0))[1]
+            if missing <= 0:
+                break
+        return True
+
+    def _missing_bytes(self) -> float:
+        space, now = self.health.space, self.buckets.clock.seconds()
+        if now < self._settled_at:
+            return 0
+        wanted = LOW_BYTES if space is None else min(space.size * LOW_SHARE, LOW_BYTES)
+        if self.health.refused_at > max(self._settled_at, now - REMEMBERED_S):
+            return wanted
+        return 0 if space is None else wanted + RESERVE_BYTES - space.free
+
+    async def _purge(self, name: str, chosen: list[RetainedBucket], why: str) -> None:
+        buckets = self.buckets
+        until = buckets.clock.seconds() + buckets.defaults.timeout
+        for each in await buckets.purge(await buckets.latest(name), chosen, until):
+            is_early = each.until_ms > buckets.stamps.wall_ms()
+            buckets.tell(bucket_purged(name, buckets.view.name, why, is_forced=is_early))

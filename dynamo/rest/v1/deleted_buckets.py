@@ -1,0 +1,116 @@
+"""Deleted buckets whose data is retained, under `/v1/deleted-buckets`."""
+
+from __future__ import annotations
+
+import re
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
+from dynamo.http.description import Named, Returned, about, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.buckets.deleted_buckets import NoSuchDeletedBucket
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
+from dynamo.text.moments import timestamp
+
+_ID: Named = {"id": about(int, "Selects one of several deleted buckets with this name.", ge=1)}
+
+
+class _DeletedBucket(msgspec.Struct):
+    """A deleted bucket that can be restored. Its size is an estimate, or null if unknown."""
+
+    name: str
+    id: int
+    """Distinguishes deleted buckets with the same name."""
+
+    deleted: Moment
+    expires: Moment
+    """The end of the grace period. A shortage of space ends it earlier."""
+
+    objects: int | None
+    bytes: int | None
+
+
+class _DeletedBuckets(msgspec.Struct):
+    """The deleted buckets, the latest deletion first."""
+
+    buckets: list[_DeletedBucket]
+    grace_seconds: float
+    """How long a bucket is retained if it is deleted through this node now."""
+
+
+@attrs.define(eq=False)
+class DeletedBucketsApi:
+    """The routes that list, restore and purge deleted buckets."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/deleted-buckets", methods=["GET"])
+    @describe("Buckets", needs="admin", answers={200: _DeletedBuckets})
+    async def list_deleted_buckets(self, request: Request) -> Answer:
+        """List the deleted buckets that can be restored."""
+        read_query(request, NO_PARAMETERS)
+        found, buckets = [], self.coordinator.buckets
+        for each in await self.coordinator.deleted_buckets.list_all():
+            total = (await self.coordinator.totals.of([each.bucket])).get(each.bucket.name)
+            found.append(
+                _DeletedBucket(
+                    name=each.bucket.name,
+                    id=each.generation,
+                    deleted=timestamp(wall_ms_of(each.stamp)),
+                    expires=timestamp(each.until_ms),
+                    objects=None if total is None else total.objects,
+                    bytes=None if total is None else total.bytes,
+                )
+            )
+        return json_answer(_DeletedBuckets(found, buckets.grace_s if buckets.can_retain() else 0))
+
+    @app.route("/v1/deleted-buckets/<bucket>/undelete", methods=["POST"])
+    @describe(
+        "Buckets",
+        needs="admin",
+        query=_ID,
+        headers=RETRY,
+        answers={204: Returned(None, "The bucket exists again.")},
+        errors=(NoSuchDeletedBucket, BucketExists, Replaced, TooManyBuckets, SettingsFull),
+    )
+    async def undelete_bucket(self, request: Request, bucket: str) -> Answer:
+        """Restore a deleted bucket with its files and settings, by default the latest."""
+        await self.coordinator.deleted_buckets.undelete(
+            decode_bucket(bucket),
+            _read_id(request),
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
+        )
+        return Answer(204, [])
+
+    # This is not a DELETE, which a file name with `..` in it could reach by accident.
+    @app.route("/v1/deleted-buckets/<bucket>/purge", methods=["POST"])
+    @describe(
+        "Buckets",
+        needs="admin",
+        query=_ID,
+        answers={204: Returned(None, "The data is being freed.")},
+        errors=(NoSuchDeletedBucket,),
+    )
+    async def purge_bucket(self, request: Request, bucket: str) -> Answer:
+        """Free the data of a deleted bucket permanently, by default of all with this name."""
+        await self.coordinator.deleted_buckets.purge(
+            decode_bucket(bucket), _read_id(request), client_left=request.has_client_left
+        )
+        return Answer(204, [])
+
+
+def _read_id(request: Request) -> int | None:
+    text = read_query(request, _ID).get("id")
+    if text is not None and not re.fullmatch("[1-9][0-9]{0,8}", text):
+        raise BadRequest("bad_parameter", "id must be a number from GET /v1/deleted-buckets.")
+    return None if text is None else int(text)

@@ -1,0 +1,1 @@
+"""Simulates deleting and undeleting buckets under faults: `python -m dynamo.sim.undelete`."""

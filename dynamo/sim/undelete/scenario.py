@@ -1,0 +1,225 @@
+"""One run: buckets are deleted, a node is killed, another joins, and the buckets are undeleted.
+
+Versioning excludes siblings, so there are two buckets. Both have encrypted, erasure-coded and
+deleted files. Every read must return what it did before. Finally an undelete races with a purge and
+a crash, after which the bucket must be either complete or freed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Any
+
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.sim.clients.codes import CHUNK_BYTES
+from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
+from dynamo.sim.world.reactor import Reactor
+from dynamo.sim.world.world import API_PORT, S3_PORT, World
+from dynamo.text.xml_tree import read_tree
+
+VERSIONS, SIBLINGS = BUCKETS = ("versions", "siblings")
+KEYS = ("plain", "encrypted", "deleted")
+PATIENCE_S = 120.0
+ENCRYPTION = (b"x-amz-server-side-encryption", b"AES256")
+
+Headers = Sequence[tuple[bytes, bytes]]
+
+
+class UndeleteFailure(Exception):
+    """The cluster has broken a guarantee."""
+
+
+class UndeleteRun:
+    """The run of one seed."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = Random(f"{seed}:undelete")
+        self.events: list[str] = []
+        settings = {"listen": {"s3": S3_PORT}, "cluster": {"partitions": 8}}
+        self.world = World(seed, 4, founders=3, settings=settings, chunk_bytes=CHUNK_BYTES)
+        self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
+
+    def run(self) -> None:
+        """Play the scenario. Raises `UndeleteFailure`."""
+        world = self.world
+        for name in world.members:
+            world.start(name)
+        self._await_ring()
+        self._fill()
+        victim = self.rng.choice(world.members)
+        if self._happens("a replica misses deletes"):
+            world.kill(victim)
+        for bucket in BUCKETS:
+            self._ask("DELETE", f"/{bucket}/deleted")
+        before = {bucket: self._read_all(bucket) for bucket in BUCKETS}
+        for bucket in BUCKETS:
+            self._ask("DELETE", f"/v1/buckets/{bucket}")
+            self._ask("GET", f"/{bucket}/plain", expect=[404])
+        if is_reused := self._happens("name reused"):
+            self._ask("PUT", f"/v1/buckets/{SIBLINGS}")
+            self._ask("PUT", f"/{SIBLINGS}/deleted", b"in another bucket")
+        self._change_members(victim)
+        if is_reused:
+            self._ask("POST", f"/v1/deleted-buckets/{SIBLINGS}/undelete", expect=[409])
+            self._ask("DELETE", f"/v1/buckets/{SIBLINGS}?purge=true")
+        for bucket in BUCKETS:
+            self._ask("POST", f"/v1/deleted-buckets/{bucket}/undelete")
+            self._compare(bucket, before[bucket])
+        self._await_ring()
+        bucket = self.rng.choice(BUCKETS)
+        self._race(bucket, before[bucket])
+
+    def _fill(self) -> None:
+        self._ask("PUT", f"/v1/buckets/{VERSIONS}", b'{"conflicts": "latest"}')
+        self._ask("PUT", f"/v1/buckets/{VERSIONS}/settings", b'{"versioning": "on"}')
+        self._ask("PUT", f"/v1/buckets/{SIBLINGS}")
+        for bucket in BUCKETS:
+            code = b'{"code": "2+1", "after_s": 0, "force": true}'
+            self._ask("PUT", f"/v1/buckets/{bucket}/code", code)
+            for key in KEYS:
+                headers = [ENCRYPTION] if key == "encrypted" else []
+                self._ask("PUT", f"/{bucket}/{key}", self._large_body(), headers)
+            path = f"/v1/buckets/{bucket}/objects/plain"
+            context = [(b"X-Dynamo-Context", self._ask("GET", path).context.encode())]
+            for body in (self._large_body(), b"small"):
+                self._ask("PUT", path, body, context if bucket == SIBLINGS else [])
+        self._ask("GET", f"/v1/buckets/{SIBLINGS}/objects/plain", expect=[300])
+        self._until(lambda: all(map(self._is_coded, BUCKETS)), "No files were erasure-coded")
+
+    def _large_body(self) -> bytes:
+        return self.rng.randbytes(self.rng.randint(CHUNK_BYTES + 1, 3 * CHUNK_BYTES))
+
+    def _is_coded(self, bucket: str) -> bool:
+        return bool(self._json(f"/v1/buckets/{bucket}/code")["coded_bytes"])
+
+    def _change_members(self, victim: str) -> None:
+        world = self.world
+        world.run_for(self.rng.uniform(0, 3))
+        if victim in world.running():
+            world.cut_power(victim)
+        world.admit("n4")
+        world.start("n4")
+        world.run_for(self.rng.uniform(0, 3))
+        if self._happens("node lost for good"):
+            removal = msgspec.json.encode({"name": victim, "force": True})
+            self._until(
+                lambda: (
+                    self._ask("POST", "/v1/cluster/remove", removal, expect=[202, 409]).status
+                    == 202
+                ),
+                f"{victim} could not be removed",
+            )
+        else:
+            world.start(victim)
+        if not self._happens("undelete during the ring change"):
+            self._await_ring()
+            world.run_for(self.rng.uniform(0, 5))
+
+    def _race(self, bucket: str, before: dict[str, object]) -> None:
+        world, rng = self.world, self.rng
+        bucket_id = world.node(world.running()[0]).buckets.get(bucket).bucket_id
+        self._ask("DELETE", f"/v1/buckets/{bucket}")
+        sent = {}
+        for action in rng.sample(["undelete", "purge"], 2):
+            sent[action] = self._send("POST", f"/v1/deleted-buckets/{bucket}/{action}")
+            world.run_for(rng.expovariate(100))
+        if self._happens("crash during the race"):
+            world.cut_power(victim := rng.choice(world.running()))
+            world.start(victim)
+        won = {action for action, each in sent.items() if world.schedule.wait(each).status == 204}
+        self._await_ring()
+        # This purge settles the outcome if both requests have failed.
+        self._ask("POST", f"/v1/deleted-buckets/{bucket}/purge", expect=[204, 404])
+        world.run_for(3)
+        exists = self._ask("GET", f"/v1/buckets/{bucket}", expect=[200, 404]).status == 200
+        winner = "undelete" if exists else "purge"
+        self.events.append(f"{winner} won")
+        if won - {winner}:
+            raise UndeleteFailure(f"The {winner} took effect, but {sorted(won)} were acknowledged.")
+        if exists:
+            self._compare(bucket, before)
+            return
+        stores = [world.node(name).records for name in world.running()]
+        self._until(
+            lambda: not any(each.bucket_sizes().get(bucket_id, (0, 0))[0] for each in stores),
+            "The purged bucket was not freed",
+        )
+
+    def _read_all(self, bucket: str) -> dict[str, object]:
+        """Return the responses for the settings, and for every file, sibling and version."""
+        base, found = f"/v1/buckets/{bucket}", dict[str, object]()
+        paths = [f"{base}/settings", *(f"{base}/objects/{key}" for key in KEYS)]
+        paths += [
+            f"/{bucket}/{each.findtext('Key')}?versionId={each.findtext('VersionId')}"
+            for each in read_tree(self._ask("GET", f"/{bucket}?versions").body)
+            if each.tag == "Version"
+        ]
+        while paths:
+            path = paths.pop()
+            answer = self._ask("GET", path, expect=[200, 300, 404])
+            if answer.status == 300:
+                siblings = msgspec.json.decode(answer.body)["versions"]
+                paths += [f"{path}?version={each['id']}" for each in siblings]
+            else:
+                found[path] = answer.status, answer.body, answer.header(b"etag")
+        return found
+
+    def _compare(self, bucket: str, before: dict[str, object]) -> None:
+        after = self._read_all(bucket)
+        if changed := [path for path in before | after if before.get(path) != after.get(path)]:
+            raise UndeleteFailure(f"These reads have changed: {', '.join(changed)}")
+
+    def _happens(self, event: str) -> bool:
+        if self.rng.random() < 0.5:
+            self.events.append(event)
+        return event in self.events
+
+    def _await_ring(self) -> None:
+        names = self.world.running()
+
+        def is_settled(name: str) -> bool:
+            view = self.world.node(name).view
+            return view.joined and view.second_ring is None and sorted(view.ring.hosts) == names
+
+        self._until(lambda: all(map(is_settled, names)), "The ring did not settle")
+
+    def _until(self, is_done: Callable[[], bool], complaint: str) -> None:
+        if not self.world.run_until(is_done, 1.0, PATIENCE_S):
+            raise UndeleteFailure(f"{complaint} within {PATIENCE_S:g} s.")
+
+    def _json(self, path: str) -> Any:
+        return msgspec.json.decode(self._ask("GET", path).body)
+
+    def _send(
+        self, method: str, path: str, body: bytes = b"", headers: Headers = ()
+    ) -> Deferred[Response]:
+        """Send a request to a random node. Paths outside `/v1` go to the S3 API."""
+        port = API_PORT if path.startswith("/v1/") else S3_PORT
+        fields = [(b"Content-Type", b"application/json"), *headers]
+        request = request_bytes(method.encode(), path.encode(), fields, body)
+        address = self.world.address(self.rng.choice(self.world.running()), port)
+        return self._client.ask(address, request, seconds=15, ending="close")
+
+    def _ask(
+        self,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        headers: Headers = (),
+        expect: Sequence[int] = (200, 201, 204),
+    ) -> Response:
+        """Repeat a request while the cluster is unavailable, and check its status."""
+        if method != "GET" and path.startswith("/v1/"):
+            headers = [*headers, (b"Idempotency-Key", b"%d" % self.rng.getrandbits(64))]
+        end = self.world.schedule.now + PATIENCE_S
+        while True:
+            answer = self.world.schedule.wait(self._send(method, path, body, headers))
+            if answer.status in expect and not answer.failed:
+                return answer
+            if not (answer.failed or answer.status == 503) or self.world.schedule.now > end:
+                why = answer.failed or f"{answer.status} {answer.body[:300]!r}"
+                raise UndeleteFailure(f"{method} {path}: {why}")
+            self.world.run_for(0.5)

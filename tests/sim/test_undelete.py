@@ -1,0 +1,14 @@
+"""Seeds of `dynamo.sim.undelete`."""
+
+import pytest
+
+from dynamo.sim.undelete.scenario import UndeleteRun
+
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 11)]
+
+
+@pytest.mark.parametrize("seed", [1, 2, *LONG])
+def test_an_undeleted_bucket_reads_as_before(seed: int) -> None:
+    scenario = UndeleteRun(seed)
+    scenario.run()
+    assert scenario.events[-1] in ("undelete won", "purge won")
