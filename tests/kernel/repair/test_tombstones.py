@@ -285,8 +285,7 @@ def test_no_tombstone_is_deleted_until_all_members_use_the_present_ring() -> Non
 
 
 def test_no_tombstone_is_deleted_while_the_ring_changes() -> None:
-    """Requests about tombstones are refused too, because it is not settled which members have to
-    agree."""
+    """Members refuse the first request of a round too. Later ones also serve fragment purges."""
     cluster = deleted(4)
     cluster.found("n1", "n2", "n3")
     cluster.change(*cluster.names)
@@ -296,8 +295,8 @@ def test_no_tombstone_is_deleted_while_the_ring_changes() -> None:
     node = cluster.nodes["n1"]
     for stage in ("coming", "going"):
         assert node.view.layout.stage == stage
-        asked = control_messages.TombstoneDrain(
-            f"{node.view.ring.version}/{node.view.layout.version}", 0
+        asked = control_messages.TombstoneCheck(
+            "n2", f"{node.view.ring.version}/{node.view.layout.version}", 1, ()
         )
         with pytest.raises(NotReady, match="The ring is changing"):
             cluster.wait(node.local.call(asked))
