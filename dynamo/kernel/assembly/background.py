@@ -38,6 +38,7 @@ from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, Tombsto
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.wire.peer_messages import PullAgain
 
 RESUME = "`dynamo doctor` shows how to resume it."
 
@@ -88,6 +89,7 @@ class BackgroundTasks:
         self.transfer = OwnershipTransfer(
             puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies, isolated
         )
+        replica.local.handlers[PullAgain] = self.transfer.promise_pull
         self.cleanup = Cleanup(context, node_state, clock)
         self._build_disk_repair(settings, env, bucket_changes.defaults)
         locator = Locator(view, self.corruption_repair, cluster.identity.boot)

@@ -13,6 +13,7 @@ from collections.abc import Container, Mapping, Sequence
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import StorageFull
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX
 from dynamo.kernel.coordinator.majority import MajorityInquiry
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
@@ -24,7 +25,7 @@ from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.message import PeerReply
-from dynamo.kernel.wire.peer_messages import Merge, Read, ReadReply
+from dynamo.kernel.wire.peer_messages import Merge, PullAgain, PullAgainReply, Read, ReadReply
 
 SETTLED_MS = 60_000
 """Age from which a large file is not written back to a second ring, in milliseconds. Its write has
@@ -54,7 +55,7 @@ class WriteBack:
             return ()  # No owner has anything older.
         view, until = self.replication.view, self.replication.clock.seconds() + quorum.timeout
         owners = self._owners(record_id, record, quorum)
-        latest = quorum.keeps_latest
+        latest, layout = quorum.keeps_latest, view.layout.version
         having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
         if owners.majorities.is_met(set(having)):
             return ()
@@ -63,13 +64,28 @@ class WriteBack:
             return ()
         whole = await fetch_contents(self.replication, record_id, record, copies, quorum)
         merge = Merge(*record_id, whole, latest)
+        can_be_pulled = attrs.evolve(owners, second_ring=None).majorities.is_met(set(having))
 
         def send(name: str) -> Deferred[object]:
+            if can_be_pulled and name not in owners.owners:
+                return Deferred.fromCoroutine(self._send_or_defer(name, merge, layout))
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
 
         sent = MajorityInquiry(self.replication, send, owners, since, done=having)
         await sent.run("read", until)
         return tuple(sent.answers)
+
+    async def _send_or_defer(self, name: str, merge: Merge, layout: int) -> None:
+        """Give a future owner a record that a majority of the present owners has.
+
+        If its disk is full, its promise to pull from such a majority before reads switch will do.
+        """
+        view = self.replication.view
+        try:
+            await deliver_record(view, view.replica(name), merge)
+        except StorageFull:
+            if await view.replica(name).call(PullAgain(layout)) != PullAgainReply(True):
+                raise
 
     def _owners(self, record_id: RecordId, record: Record, quorum: QuorumOptions) -> PreferenceList:
         """Return the owners in the rings that must have a record."""

@@ -36,6 +36,7 @@ from dynamo.kernel.ring.layout.data_requirements import Moving, PullRequirements
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.wire.peer_messages import PullAgain, PullAgainReply
 from dynamo.log import make_logger
 
 NOTHING = PullRequirements((), {})
@@ -96,6 +97,12 @@ class OwnershipTransfer(Task):
     _done: int = 0
     """The version of the last layout that this node was ready for."""
 
+    _has_reported: bool = False
+    """This node has been ready for a pending ring, and the change has not moved on since."""
+
+    _owes_pull: bool = False
+    """A read relies on another pass (`promise_pull`)."""
+
     _stray: bool = False
     """A member has come up that does not use the layout yet."""
 
@@ -120,6 +127,7 @@ class OwnershipTransfer(Task):
         if layout.stage != "coming" or coming is None:
             if self._layout is not NONE:
                 self._begin(NONE)
+            self._has_reported = False
             self._note("")
             return False
         if layout != self._layout:
@@ -138,10 +146,21 @@ class OwnershipTransfer(Task):
                 return True
             why = self._restart_if_too_early() or self._lacks(coming)
         if not why and self._done != layout.version:
+            if self._owes_pull:
+                self._begin(layout)
+                return True
             self._end()
         self._note(why if self._done != layout.version else "")
         self._seen = seen if not why else None
         return False
+
+    def promise_pull(self, op: PullAgain) -> PullAgainReply:
+        """Promise to copy all that the present owners have now, unless reads may switch already."""
+        layout = self.puller.context.view.layout
+        is_pending = (layout.version, layout.stage) == (op.layout, "coming")
+        is_promised = is_pending and not self._has_reported
+        self._owes_pull |= is_promised
+        return PullAgainReply(is_promised)
 
     def member_appeared(self, name: str) -> None:
         self.puller.appeared(name)
@@ -180,7 +199,7 @@ class OwnershipTransfer(Task):
     def _begin(self, layout: Layout) -> None:
         self._layout, self._stray = layout, False
         self._needs, self._expected = NOTHING, None
-        self._drain = None
+        self._drain, self._owes_pull = None, False
         self.puller.restart_log()
         self.hint_transfer.restart()
         self.puller.begin_anew()
@@ -324,7 +343,7 @@ class OwnershipTransfer(Task):
         self.puller.log_progress(BEGINNING, "copied")
 
     def _end(self) -> None:
-        self._done = self._layout.version
+        self._done, self._has_reported = self._layout.version, True
         progress = self.puller.state.progress(self.puller.clock.seconds())
         level = log.info if self.puller.is_worth_a_line() else log.debug
         level(

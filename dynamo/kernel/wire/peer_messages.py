@@ -115,6 +115,15 @@ class MergeDamaged(PeerRequest, frozen=True, tag=150):
         return len(self.key) + size_of(self.record) + 40 * len(self.lost)
 
 
+class PullAgain(PeerRequest, frozen=True, tag=143):
+    """Ask a future owner to repeat its transfer before it reports that it is ready for `layout`."""
+
+    lane = READS
+    since = REDUNDANCY_REPORTS
+
+    layout: int
+
+
 class Reserve(PeerRequest, frozen=True, tag=3):
     """Ask an owner to reserve a dot for a write that the sender publishes.
 
@@ -537,6 +546,12 @@ class PullReply(PeerReply, frozen=True, tag=12):
     pauses accordingly."""
 
 
+class PullAgainReply(PeerReply, frozen=True, tag=143):
+    """The reply to `PullAgain`."""
+
+    is_promised: bool
+
+
 class ErrorReply(PeerReply, frozen=True, tag=99):
     """An error, with all that the receiver needs to raise it again."""
 
@@ -555,6 +570,8 @@ MESSAGES = (
     Read,
     Merge,
     MergeDamaged,
+    PullAgain,
+    PullAgainReply,
     Reserve,
     StampRead,
     Scan,

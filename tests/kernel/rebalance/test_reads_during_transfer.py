@@ -1,0 +1,46 @@
+"""Tests of linearizable reads while a future owner's disk is full."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.errors import QuorumNotMet, StorageFull
+from dynamo.kernel.model.record import EMPTY
+from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, transfer
+from tests.support.disk import draft
+
+
+def moving():
+    cluster = cluster_of(1, 2, conflicts="latest", quorum="strict")
+    cluster.change("n2")
+    count(cluster)
+    return cluster
+
+
+def read_failed_write(cluster):
+    """Store a version on the present owner alone, and read it while the future owner is full."""
+    node = cluster.nodes["n1"]
+    stamp = node.hybrid.tick(cluster.wall_ms())
+    record = EMPTY.put(draft("write", b"body"), actor="n1", stamp=stamp, context={})
+    cluster.wait(node.records.merge(node.buckets.get("b").bucket_id, b"k", record))
+    cluster.nodes["n2"].drive.fault = StorageFull()
+    found = cluster.bodies("n1", "k")
+    cluster.nodes["n2"].drive.fault = None
+    return found
+
+
+def test_what_was_read_reaches_the_future_owner_although_it_has_pulled_already():
+    cluster = moving()
+    task = cluster.nodes["n2"].transfer
+    while not task.puller.state.is_done:
+        assert cluster.run(task.step())
+    assert read_failed_write(cluster) == [b"body"]
+    assert transfer(cluster, "n2") == ["n2"]
+    assert [version.body for version in cluster.nodes["n2"].owned("k").versions] == [b"body"]
+
+
+def test_an_owner_that_has_reported_promises_nothing():
+    cluster = moving()
+    assert transfer(cluster, "n2") == ["n2"]
+    with pytest.raises(QuorumNotMet):
+        read_failed_write(cluster)
