@@ -207,7 +207,7 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
     reasons = printable(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not moving:
         raise Failure(f"{reasons} Waiting repairs no lost file. See `dynamo doctor`.", BAD)
-    return answer, f"{reasons} {moving}".strip()
+    return answer, f"{reasons} {moving or 'If this lasts, run `dynamo doctor`.'}"
 
 
 def ask_redundancy(client: NodeClient) -> Json | None:

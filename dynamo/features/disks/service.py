@@ -114,6 +114,9 @@ class DiskPlan(msgspec.Struct):
     restarts: bool
     """True if the node starts again, which it does at its first change of disks."""
 
+    cancels_removal: bool = False
+    """True if the added disk was being removed, and now stays."""
+
 
 @attrs.define(eq=False)
 class DiskService:
@@ -366,6 +369,7 @@ class _Draft:
                 f"The files take {spoken_size(used)}, and only {spoken_size(room.size)} would fit. "
                 f'Add a disk to {room.limited_by} first, or send {{"force": true}}.',
             )
+        leaving = [d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"]
         return DiskPlan(
             added=None if new is None else self._name(new),
             removed=None if old is None else self._name(old),
@@ -379,6 +383,7 @@ class _Draft:
             is_lost=self.gives_up,
             loss=loss or None,
             restarts=self._stored is None,
+            cancels_removal=new is not None and new.index in leaving,
         )
 
     @property

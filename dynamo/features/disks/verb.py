@@ -190,6 +190,8 @@ def _is_shrinking(plan: Json) -> bool:
 
 def describe_plan(change: Json, plan: Json) -> Iterator[str]:
     """Yield the sentences for a plan."""
+    if plan.get("cancels_removal"):
+        yield f"This cancels the removal of {change['add']}."
     if plan["added"]:
         yield f"{change['add']} gets a share by its size of {size(plan['size'])}."
     if plan["is_lost"]:

@@ -147,5 +147,5 @@ class _Slice:
 
 def _describe_fault(error: StorageFault) -> str:
     if isinstance(error, MissingChunks):
-        return "A chunk is missing."
+        return "A chunk is missing or in quarantine."
     return "A chunk is corrupt." if isinstance(error, Corrupt) else str(error)

@@ -19,9 +19,9 @@ from dynamo.kernel.replica.transfer import (
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read, ReadReply
 
 BLOCKED_ADVICE = (
-    "Fix that, and the copying resumes by itself. If the file is beyond repair, restore it from a "
-    "backup, store it again or delete it. To give up a whole disk or node, take it offline and "
-    "then remove it."
+    "Fix that, and the copying resumes by itself. If a disk can never read the file again, "
+    "restore it from a backup, store it again or delete it. To give up a broken disk or node, "
+    "take it offline and then remove it."
 )
 
 

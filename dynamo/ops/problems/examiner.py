@@ -144,6 +144,7 @@ class Examiner:
             faults=health.failing,
             silent_s=waited if waited >= HANGS_S else 0.0,
             full=health.full,
+            reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free, pace.bytes_per_day) if pace else None,
             pace_known_s=pace.known_s if pace else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,

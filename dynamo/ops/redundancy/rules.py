@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from shlex import quote
 
 from dynamo.kernel.hosts import spoken_member
@@ -16,7 +16,7 @@ CLUSTER = "cluster"
 
 _START = Remedy("Start the nodes that are down, and mount or repair missing disks.")
 _WAIT = Remedy("Stop no other node and replace no other disk until this ends.", "dynamo wait")
-_RESUME = Remedy("If it lasts, look for a paused task or a full disk.", "dynamo doctor")
+_RESUME = Remedy("If it lasts, resume paused background tasks, and free space on full disks.")
 
 
 def list_reasons(survey: Survey) -> list[str]:
@@ -48,8 +48,8 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
     is_explained = lost or any(g.state == "unavailable" for g in survey.coded_buckets.values())
     if survey.counts["unavailable"] and not is_explained:
         yield _unavailable(survey)
-    means = "These files survive fewer failures than configured until this ends."
-    if gaps := " ".join(_gaps(survey)):
+    means = "The affected files survive fewer failures than configured until this ends."
+    if gaps := " ".join(_gaps(survey, [problem.about for problem in lost])):
         yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, means, (_WAIT, _RESUME))
     elif hints := " ".join(_hints(survey)):
         yield Problem("redundancy_degraded", "note", CLUSTER, hints, means, (_WAIT,))
@@ -71,13 +71,13 @@ def _down(survey: Survey) -> Iterator[str]:
     return _sentence("Down or unreachable:", survey.down)
 
 
-def _gaps(survey: Survey) -> Iterator[str]:
+def _gaps(survey: Survey, with_loss: Container[str] = ()) -> Iterator[str]:
     reports = survey.reports.items()
     filling = [name for name, report in reports if report.incomplete]
     filling += [name for name, is_filled in survey.older.items() if not is_filled]
-    yield from _sentence("Replicas are still being copied to", filling)
+    yield from _sentence("Replicas have yet to be copied to", filling)
     yield from _sentence("A disk is failing on", (n for n, report in reports if report.is_failing))
-    if buckets := _affected_buckets(survey, is_coded=False):
+    if buckets := _affected_buckets(survey, with_loss, is_coded=False):
         yield f"Files in {buckets} have damaged or unreadable replicas."
 
 
@@ -86,11 +86,13 @@ def _missing_fragments(survey: Survey) -> Iterator[str]:
         yield f"Erasure-coded files in {buckets} lack fragments."
 
 
-def _affected_buckets(survey: Survey, *, is_coded: bool) -> str:
+def _affected_buckets(survey: Survey, skipped: Container[str] = (), *, is_coded: bool) -> str:
     names = {
         repr(survey.bucket_names[finding.bucket_id])
         for finding, grade in survey.findings
-        if finding.is_coded == is_coded and grade.state in ("degraded", "unavailable")
+        if finding.is_coded == is_coded
+        and grade.state in ("degraded", "unavailable")
+        and survey.bucket_names[finding.bucket_id] not in skipped
     }
     return spoken_names(names) if names else ""
 
@@ -136,7 +138,7 @@ def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterat
         means = "Some of them may be lost with one more disk."
     remedies: tuple[Remedy, ...] = (_WAIT, _RESUME)
     if survey.down:
-        give_up = Remedy("Replace or remove what is gone for good.", "dynamo doctor")
+        give_up = Remedy("Replace or remove a node or disk that is gone for good.")
         remedies = (_START,) if grade.state == "unavailable" else (_START, give_up)
     severity: Severity = "warn" if grade.spare > 0 else "bad"
     yield Problem("fragments_missing", severity, bucket, says, means, remedies)
@@ -164,4 +166,11 @@ def _lost_files(survey: Survey) -> Iterator[Problem]:
             ),
             Remedy("Otherwise upload the files again, delete them, or restore a backup.", restore),
         )
-        yield Problem("files_lost", "bad", bucket, says, "These files cannot be read.", remedies)
+        yield Problem(
+            "files_lost",
+            "bad",
+            bucket,
+            says,
+            "These files, or versions of them, cannot be read.",
+            remedies,
+        )

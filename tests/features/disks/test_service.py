@@ -113,7 +113,7 @@ def test_a_change_that_shrinks_the_room_says_so(machine: Machine, small: str) ->
     said = " ".join(describe_plan({"node": "n1", "remove": small}, plan))
     assert "The room for files shrinks from 4 GB to 3 GB." in said
     assert states(machine)[0] == ("a", "leaves", 1)
-    change(machine, add=small)
+    assert change(machine, add=small).cancels_removal
     assert states(machine)[0] == ("a", "stays", 1)
 
 

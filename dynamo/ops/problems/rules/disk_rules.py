@@ -80,7 +80,7 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
     elif disk.full:
         means = (
             f"{me} stores no new files{' on it' * disk.is_listed}. It still reads and deletes, "
-            "because it has reserved room for that."
+            f"because it reserves the last {spoken_size(disk.reserve)} of free space for that."
         )
         says = f"{_the_disk(disk, me)} is full.{inodes}"
         yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)

@@ -158,6 +158,9 @@ class DiskState:
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
 
+    reserve: int = 0
+    """The free bytes that only deletes may use."""
+
     full: bool = False
     full_in_s: float | None = None
     """Expected time until the disk is full, in seconds. None if it does not fill up."""
