@@ -4,10 +4,10 @@ import pytest
 
 from dynamo.sim.undelete.scenario import UndeleteRun
 
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 11)]
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 11)]
 
 
-@pytest.mark.parametrize("seed", [1, 2, *LONG])
+@pytest.mark.parametrize("seed", [1, *LONG])
 def test_an_undeleted_bucket_reads_as_before(seed: int) -> None:
     scenario = UndeleteRun(seed)
     scenario.run()
