@@ -23,7 +23,7 @@ from dynamo.text.phrases import spoken_size
 
 
 @attrs.define(eq=False)
-class Capacity:
+class ConversionCapacity:
     """The space checks of one member. `bodies` knows the length of a chunk."""
 
     plans: Plans

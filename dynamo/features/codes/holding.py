@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.codes.building import Build, Builder
-from dynamo.features.codes.capacity import Capacity
+from dynamo.features.codes.capacity import ConversionCapacity
 from dynamo.features.codes.messages import Answer, BuildInTurn, CodedFile, KeepFragments, KeepReply
 from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.codes.plans import Plans
@@ -67,7 +67,7 @@ class Holder:
 
     plans: Plans
     builder: Builder
-    capacity: Capacity
+    capacity: ConversionCapacity
     moving: FragmentMoving
     admission: AdmissionControl
     _fresh: dict[bytes, tuple[float, float]] = attrs.field(factory=dict)

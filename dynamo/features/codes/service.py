@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.features.codes import messages
 from dynamo.features.codes.building import Builder
-from dynamo.features.codes.capacity import Capacity
+from dynamo.features.codes.capacity import ConversionCapacity
 from dynamo.features.codes.coding import Coding
 from dynamo.features.codes.downloads import CodedDownloads
 from dynamo.features.codes.finding import Finder
@@ -53,7 +53,7 @@ class Codes:
         plans, records = self.plans, kernel.storage.records
         self.builder = Builder(readers, Stripes(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
-        capacity = Capacity(plans, self.builder, meter, kernel.coordinator.bodies)
+        capacity = ConversionCapacity(plans, self.builder, meter, kernel.coordinator.bodies)
         self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
         self.rebuilding = Rebuilding(plans, clock)
         self.moving = FragmentMoving(plans, clock, self.builder, meter)

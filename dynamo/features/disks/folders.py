@@ -30,7 +30,7 @@ FSTAB = "/etc/fstab"
 _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 
 
-class Folders(Protocol):
+class DiskFolders(Protocol):
     """The functions of this module that a change of disks uses. The simulator has its own."""
 
     def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None: ...

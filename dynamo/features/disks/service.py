@@ -23,7 +23,7 @@ from dynamo.errors import BadRequest, NotReady, Refused
 from dynamo.features.codes.forecasts import Forecasts
 from dynamo.features.codes.rules.forecast import CodedFilesForecast
 from dynamo.features.disks import folders as local_folders
-from dynamo.features.disks.folders import Folders
+from dynamo.features.disks.folders import DiskFolders
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
     SIZE_MIN,
@@ -125,7 +125,7 @@ class DiskService:
     kernel: Kernel
     data_dir: Path
     codes: Forecasts | None = None
-    folders: Folders = local_folders
+    folders: DiskFolders = local_folders
 
     _has_recalled: bool = False
 
@@ -418,7 +418,7 @@ class _Draft:
             if name in self._up and self._up[name].refill is None and name not in failing
         }
 
-    def store(self, folders: Folders) -> None:
+    def store(self, folders: DiskFolders) -> None:
         """Label the new disks, and store the list."""
 
         def change(stored: DiskList | None) -> DiskList:

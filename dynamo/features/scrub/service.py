@@ -11,7 +11,7 @@ from dynamo.errors import BadRequest, Corrupt, MissingChunks, NotReady, StorageF
 from dynamo.features.codes.service import Codes
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.redundancy.holdings import FILE_TABLES, StoredFile, read_page
+from dynamo.kernel.redundancy.holdings import FILE_TABLES, ReferencedFile, read_page
 from dynamo.kernel.repair.table_checks import CHECKS, check_table
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX
 from dynamo.kernel.storage.records.chunk_references import references
@@ -106,7 +106,7 @@ class _Slice:
             return ScrubCursor(cursor.stage, bucket_id + b"\0")
         return ScrubCursor(cursor.stage, bucket_id, page.following)
 
-    def _report_row(self, table: str, row: bytes, stored: StoredFile) -> None:
+    def _report_row(self, table: str, row: bytes, stored: ReferencedFile) -> None:
         if table == FRAGMENTS:
             self.tables[table] += 1
             self.codes.moving.look_at(stored.file.bucket_id, row)

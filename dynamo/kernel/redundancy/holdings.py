@@ -18,7 +18,7 @@ FILE_TABLES = (*record_rows.TABLES, FRAGMENTS)
 PAGE_ROWS, PAGE_CHUNKS = 256, 4096
 
 
-class StoredFile(NamedTuple):
+class ReferencedFile(NamedTuple):
     """A content that a row refers to, or a corrupt row."""
 
     file: FileRef
@@ -38,7 +38,7 @@ class StoredFile(NamedTuple):
 class FilePage(NamedTuple):
     """Consecutive rows of one bucket in one table."""
 
-    rows: list[tuple[bytes, list[StoredFile]]]
+    rows: list[tuple[bytes, list[ReferencedFile]]]
     """The position of each row, with its large or corrupt files."""
 
     following: bytes | None
@@ -49,7 +49,7 @@ def read_page(
     view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
 ) -> FilePage:
     """Return the rows of a bucket from the position `start` on."""
-    rows: list[tuple[bytes, list[StoredFile]]] = []
+    rows: list[tuple[bytes, list[ReferencedFile]]] = []
     chunks = 0
     if table == FRAGMENTS:
         walk = _walk_fragments(view, bucket_id, start)
@@ -63,7 +63,7 @@ def read_page(
     return FilePage(rows, None)
 
 
-_Rows = Iterator[tuple[bytes, list[StoredFile], int]]
+_Rows = Iterator[tuple[bytes, list[ReferencedFile], int]]
 """The position of each row, its files, and their length in chunks."""
 
 
@@ -75,20 +75,22 @@ def _walk_records(
         if checks_bodies and not kept.is_corrupt:
             kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
         large = [version for version in kept.record.versions if version.chunks]
-        files = [StoredFile(FileRef(bucket_id, key))] if kept.is_corrupt else []
+        files = [ReferencedFile(FileRef(bucket_id, key))] if kept.is_corrupt else []
         for version in large:
             file = FileRef(bucket_id, key, content_id(version.chunks))
-            files.append(StoredFile(file, () if version.coded else version.chunks, version.coded))
+            files.append(
+                ReferencedFile(file, () if version.coded else version.chunks, version.coded)
+            )
         yield key, files, sum(len(version.chunks) for version in large)
 
 
 def _walk_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
     for row in fragment_rows.rows_under(view, bucket_id, start):
         if (fragment := fragment_rows.read_sound_row(view, row)) is None:
-            yield row, [StoredFile(FileRef(bucket_id, b""))], 0
+            yield row, [ReferencedFile(FileRef(bucket_id, b""))], 0
         else:
             file = FileRef(bucket_id, fragment.key, fragment_rows.split_row(row)[0])
-            yield row, [StoredFile(file, fragment.own_chunks)], len(fragment.chunks)
+            yield row, [ReferencedFile(file, fragment.own_chunks)], len(fragment.chunks)
 
 
 @attrs.define(eq=False)

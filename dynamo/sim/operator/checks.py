@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import File, Files
+from dynamo.sim.operator.files import ClientFiles, File
 from dynamo.sim.operator.truth import Truth, can_survive, describe, has_record, is_recoverable
 from dynamo.sim.world.tally import Tally
 
@@ -18,7 +18,7 @@ REPLICATION_S = 5.0
 class Checks:
     """Compares the drives with the client's files and with the cluster's reports."""
 
-    def __init__(self, cluster: OperatedCluster, files: Files, tally: Tally) -> None:
+    def __init__(self, cluster: OperatedCluster, files: ClientFiles, tally: Tally) -> None:
         self._cluster, self._world, self._files, self._tally = cluster, cluster.world, files, tally
         self.truth = Truth(cluster.drives)
         self.excused: Counter[str] = Counter()

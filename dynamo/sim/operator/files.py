@@ -46,7 +46,7 @@ class File:
         return f"{self.bucket.name}/{self.key}"
 
 
-class Files:
+class ClientFiles:
     """All files of a run, and the requests for them."""
 
     def __init__(self, cluster: OperatedCluster, buckets: Sequence[PlannedBucket]) -> None:

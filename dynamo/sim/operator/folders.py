@@ -11,7 +11,7 @@ from dynamo.sim.world.monitored_disk import AMPLE_BYTES
 
 
 class SimulatedFolders:
-    """The `Folders` of `DiskService`. Every path without a label is a new, empty disk."""
+    """The `DiskFolders` of `DiskService`. Every path without a label is a new, empty disk."""
 
     def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
         self.listed = DiskList().put(

@@ -16,7 +16,7 @@ import attrs
 from dynamo.kernel.hosts import host_of
 from dynamo.sim.operator.checks import Checks
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import CHUNKS_MAX, File, Files
+from dynamo.sim.operator.files import CHUNKS_MAX, ClientFiles, File
 from dynamo.sim.operator.plan import CHUNK_BYTES
 from dynamo.sim.world.monitored_disk import READ_ERROR
 
@@ -44,7 +44,7 @@ class Remedies:
     """The operator after the last step of the plan."""
 
     cluster: OperatedCluster
-    files: Files
+    files: ClientFiles
     checks: Checks
 
     def finish_changes(self) -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 
 from dynamo.sim.operator.checks import Checks
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import Files
+from dynamo.sim.operator.files import ClientFiles
 from dynamo.sim.operator.remedies import Remedies
 from dynamo.sim.operator.steps import Steps
 from dynamo.sim.outcome import Outcome
@@ -37,7 +37,7 @@ class OperatorRun:
         self._plan, self._world, self._tally = plan, world, tally
         self._rng = Random(f"{plan.seed}:pace")
         self._cluster = OperatedCluster(world, plan.chunk_bytes)
-        self._files = Files(self._cluster, plan.operator_buckets)
+        self._files = ClientFiles(self._cluster, plan.operator_buckets)
         self._checks = Checks(self._cluster, self._files, tally)
         self._steps = Steps(self._cluster, self._checks)
         self._remedies = Remedies(self._cluster, self._files, self._checks)
