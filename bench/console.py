@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import argparse
 import sys
-from contextlib import closing
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.support.browser import Browser, find_chromium
 from tests.support.console_server import ConsoleServer
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.processes import START_S, TWISTD, Process
 
 UPDATES = 40
 SLOW_LINK = {"latency": 100, "downloadThroughput": 125_000, "uploadThroughput": 125_000}
@@ -24,6 +29,25 @@ REDRAW = """import(new URL("console/app.js", location)).then(({redraw}) => new P
 """Draws the page in so many frames, one after the other."""
 
 
+@contextmanager
+def running_node() -> Iterator[str]:
+    """Start a real node, and yield its URL."""
+    with TemporaryDirectory() as folder:
+        node = Process("n1", Path(folder), {})
+        node.command = TWISTD
+        node.configure([])
+        node.start()
+        try:
+            deadline = time.monotonic() + START_S
+            while "The cluster begins" not in node.log_text():
+                if not node.running or time.monotonic() > deadline:
+                    sys.exit(f"The node did not start:\n{node.log_text()}")
+                time.sleep(0.1)
+            yield node.url
+        finally:
+            node.kill()
+
+
 def report(what: str, ms: float, target_ms: int) -> None:
     print(f"{what}: {ms:.0f} ms (target {target_ms} ms{'' if ms < target_ms else ', MISSED'})")
 
@@ -33,11 +57,10 @@ def main() -> None:
     if find_chromium() is None:
         sys.exit("This benchmark needs Chromium. On Debian: apt install chromium")
     with Browser() as browser:
-        with closing(ConsoleServer(MadeUpCluster(3))) as server:
-            server.start()
+        with running_node() as url:
             page = browser.open("about:blank")
             page.call("Network.emulateNetworkConditions", offline=False, **SLOW_LINK)
-            page.go(server.url)
+            page.go(url)
             shown_ms = page.wait("document.querySelector('.ring .place') && performance.now()")
             report("First page at 1 Mbit/s", shown_ms, 3000)
             page.close()
