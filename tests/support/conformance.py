@@ -15,7 +15,10 @@ import re
 import sys
 from collections import Counter
 from copy import deepcopy
+from functools import partial
+from http.client import parse_headers
 from io import BytesIO
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -32,12 +35,15 @@ from urllib3 import HTTPResponse
 from tests.support import scripted_operations
 from tests.support.cluster import API_PORT
 from tests.support.examples import ignore_source_constants
-from tests.support.s3 import ADMIN, WITH_KEYS, request_of
+from tests.support.http import Client
+from tests.support.s3 import ADMIN, LOOPBACK, WITH_KEYS, Answer, request_of
 from tests.support.sites import Site
 
 ADDRESS_FIELDS = re.compile("url|proxy|endpoint|address|host")
 NOT_NOW = ("quorum_not_met", "not_implemented", "bucket_full", "settings_full")
 """Codes of the statuses from 500 on that a request may ask for, as with more copies than nodes."""
+
+STREAMS = ("/v1/disks/salvage",)
 
 CHECKS = (
     "status_code_conformance",
@@ -67,7 +73,7 @@ class SimulatedNetwork(HTTPAdapter):
             if name != "Content-Length"
         }
         sent = request_of(request.method, request.path_url, body, fields)
-        answer = self._site.send(sent, port=API_PORT)
+        answer = self._exchange(sent)
         raw = HTTPResponse(
             BytesIO(answer.body),
             # A file comes as it was stored, whatever encoding its sender has claimed.
@@ -77,6 +83,23 @@ class SimulatedNetwork(HTTPAdapter):
             request_method=request.method,
         )
         return self.build_response(request, raw)
+
+    def _exchange(self, sent: bytes) -> Answer:
+        return self._site.send(sent, port=API_PORT)
+
+
+class DirectConnection(SimulatedNetwork):
+    """Reads each response until the node closes the connection, which is how a stream ends."""
+
+    def _exchange(self, sent: bytes) -> Answer:
+        cluster = self._site.cluster
+        (port,) = (site for at, site in cluster.up[0].client_ports.sites if at.port == API_PORT)
+        client = Client(port, LOOPBACK, partial(cluster.pass_time, 0.2))
+        client.send(sent)
+        cluster.until(lambda: client.wire.disconnecting, "the response ends")
+        stream = BytesIO(client.wire.value())
+        status = int(stream.readline().split()[1])
+        return Answer(status, dict(parse_headers(stream)), stream.read())
 
 
 class Subject:
@@ -92,12 +115,13 @@ class Subject:
         self.session.adapters.clear()
         self.session.mount("http://", SimulatedNetwork(self.site))
         self.known: dict[str, str] = {}
+        self._numbers = count()
 
     def call(self, credential: str, method: str, path: str, body: Any = None) -> Any:
         headers = {"Authorization": f"Bearer {self.credentials[credential]}"}
         answer = self.session.request(method, f"http://localhost{path}", json=body, headers=headers)
         assert answer.ok, (path, answer.text)
-        return answer.json()
+        return answer.json() if answer.content else None
 
     def furnish(self, bucket: str) -> None:
         """Make things anew, because the requests so far may have deleted or spoilt them."""
@@ -110,6 +134,14 @@ class Subject:
         self.call("adminToken", "PUT", "/v1/webhooks/hook", {"url": self.mock.url})
         self.known["webhook"] = "hook"
 
+    def make_deleted_bucket(self) -> str:
+        """Delete a new bucket with a file in it, and return its name."""
+        name = f"deleted-{next(self._numbers)}"
+        self.call("accessKey", "PUT", f"/v1/buckets/{name}")
+        self.call("accessKey", "PUT", f"/v1/buckets/{name}/objects/file", "content")
+        self.call("accessKey", "DELETE", f"/v1/buckets/{name}")
+        return name
+
     def aim(self, case: Any) -> None:
         """Let a request name things that exist, which generated names never do."""
         path, known = case.operation.path, dict(self.known)
@@ -118,6 +150,8 @@ class Subject:
         if "{mirror_id}" in path:
             mirrors = f"/v1/buckets/{known['bucket']}/mirrors"
             known["mirror_id"] = self.call("accessKey", "POST", mirrors, {"remote": "mock"})["id"]
+        if path.startswith("/v1/deleted-buckets/"):
+            known["bucket"] = self.make_deleted_bucket()
         kind = NAMED.get(case.operation.definition.raw["operationId"], "")
         known["name"] = known.get(kind, "new")
         if path == "/v1/ring/plan" and not case.query:
@@ -200,7 +234,8 @@ def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
     def send(method: str, path: str, body: bytes) -> bytes:
         headers = {"Authorization": f"Bearer {ADMIN}"}
         request = requests.Request(method, f"http://localhost{path}", headers, data=body)
-        answer, operation = SimulatedNetwork(site).send(request.prepare()), schema[path][method]
+        adapter = DirectConnection if path in STREAMS else SimulatedNetwork
+        answer, operation = adapter(site).send(request.prepare()), schema[path][method]
         assert answer.ok, (path, answer.text)
         operation.Case().validate_response(answer, [getattr(checks, name) for name in CHECKS])
         print(operation.definition.raw["operationId"], f"{answer.status_code}:1")

@@ -52,6 +52,7 @@ def back_up_and_restore(send: Send) -> None:
     post("records", exchange.RecordsWanted(*source, [name]))
     wanted = exchange.ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
     assert post("content", wanted) == CONTENT
+    assert post("verify", wanted, bool)
 
     post("entries", exchange.EntriesToRestore())
     renamed = msgspec.structs.replace(saved, name="restored")
@@ -73,6 +74,8 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     for node in site.cluster.up:
         node.self_check.room.store.disk.health.space = DiskSpace(10**11, 10**11, node.name)
     post("/v1/disks", node=first, add=str(disk), force=True, dry_run=True)
+    (disk / "chunks").mkdir()
+    post("/v1/disks/salvage", node=first, folder=str(disk))
     site.cluster.nodes[last].kill()
     site.cluster.pass_time(30)
     post("/v1/cluster/remove", name=last)
