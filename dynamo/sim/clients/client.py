@@ -83,6 +83,8 @@ class SimulatedClient:
             operation.patience or (float(timeout) if timeout else PATIENCE_S),
             answer.body.decode("utf-8", "replace") if answer.status >= 500 else "",
             answer.stale,
+            not operation.patience
+            and operation.options.keys().isdisjoint(("n", "r", "w", "timeout")),
         )
         self.history.watcher.ended(outcome)
         return answer

@@ -42,6 +42,8 @@ SECONDS_MIN, SECONDS_MAX = 0.05, 60.0
 """The shortest and the longest duration of a fault."""
 ONCE = frozenset(("reset", "half_open", "chunk_flip", "record_flip"))
 """Kinds that happen at one moment and have no duration."""
+CRASHES = frozenset(("kill", "stop", "power_cut", "relapse", "crash_many"))
+"""Kinds that only end nodes and start them again."""
 PAIRED = frozenset(("reset", "half_open"))
 """Kinds that happen between two nodes."""
 GROUPED = frozenset(("partition", "one_way"))
@@ -364,3 +366,7 @@ class Faults:
             self._world.calm_since = None
         elif self._world.calm_since is None:
             self._world.calm_since = self._world.schedule.now
+        if self._back or self._held or any(f.kind not in CRASHES for f in self._active.values()):
+            self._world.only_crashes_since = None
+        elif self._world.only_crashes_since is None:
+            self._world.only_crashes_since = self._world.schedule.now

@@ -98,7 +98,8 @@ INVARIANTS: dict[str, Description] = {
     "I15": Description(
         "Available",
         "Without faults, everything works. Once no fault has been active for a while, every "
-        "operation succeeds in time.",
+        "operation succeeds in time. While only one host is down, requests that need two of three "
+        "replicas succeed as well.",
     ),
     "I16": Description(
         "Kept",

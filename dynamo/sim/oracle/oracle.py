@@ -16,6 +16,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.context_token import ContextTokens
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
+from dynamo.sim.oracle.availability import AvailabilityChecks
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.oracle.codes import CodeChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
@@ -71,6 +72,8 @@ class Oracle:
         self.live = history.watcher = OperationChecks(
             history, self.registry, tally, self._nodes, len(world.counts)
         )
+        self._availability = AvailabilityChecks(world, self.live)
+        self.live.check_availability = self._availability.ended
         self.rings = RingChecks(world, self.live)
         self._trees = TreeChecks(self.rings)
         self._rest = QuiescentChecks(
@@ -258,6 +261,7 @@ class Oracle:
         self.rings.look()
         self._trees.look()
         self._nodes.look()
+        self._availability.look()
         now = EPOCH_S + self.world.schedule.now - START_S
         wrong = [host.wall() - now for host in self.world.hosts.values()]
         self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))

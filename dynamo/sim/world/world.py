@@ -106,6 +106,8 @@ class World:
         self.calm_since: float | None = self.schedule.now
         """Virtual time since which no fault is active, or None while one is."""
         self._settings, self._founders = settings or {}, founders or size
+        self.only_crashes_since: float | None = float("-inf")
+        """The same for all faults except those that only end a node and start it again."""
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""

@@ -1,0 +1,92 @@
+"""Checks that requests succeed while one host is down, starting or stopping (I15).
+
+There is no grace period after a crash or a restart: a node counts from the moment it is first seen
+to be ready. Faults of links, disks and clocks, pauses and ring changes suspend the check.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.ops.problems.examiner import why_not_ready
+from dynamo.sim.oracle.operations import CALM_S, OperationChecks
+from dynamo.sim.world.history import Outcomes
+from dynamo.sim.world.world import World
+
+BUCKETS = ("plain", "strict", "latest")
+"""The buckets with N=3, R=2 and W=2."""
+
+DETECTION_S = 8.0
+"""Seconds that gossip may need to declare a silent machine dead. A request may have to wait for
+that, so it may use up a time-out that is shorter."""
+
+
+@attrs.define(eq=False)
+class AvailabilityChecks:
+    """The check of each request that two of three replicas could have served."""
+
+    world: World
+    live: OperationChecks
+    _ready: dict[str, tuple[int, float]] = attrs.field(factory=dict)
+    """For each node, `Host.starts` of its last process that was ready, and when it first was."""
+    _ring_changed_at: float = float("-inf")
+
+    def look(self) -> None:
+        """Note which nodes have become ready, and whether the ring changes. Call this often."""
+        world = self.world
+        for name in world.running():
+            node, starts = world.node(name), world.hosts[name].starts
+            if node.view.second_ring is not None:
+                self._ring_changed_at = world.schedule.now
+            is_known = name in self._ready and self._ready[name][0] == starts
+            if not is_known and not why_not_ready(node.view, node.defaults):
+                self._ready[name] = (starts, world.schedule.now)
+
+    def ended(self, outcome: Outcomes) -> None:
+        """Check the result of a request."""
+        if not (_needs_two_replicas(outcome) and self._had_only_crashes(outcome.begun - CALM_S)):
+            return
+        present = self.world.present()
+        down = {host_of(name) for name in present if not self._was_ready(name, outcome.begun)}
+        up = set(map(host_of, present)) - down
+        if (
+            len(down) != 1
+            or len(up) < 2
+            or outcome.entry not in present
+            or host_of(outcome.entry) in down
+        ):
+            return
+        took_s = outcome.ended - outcome.begun
+        if outcome.word != "timeout" and outcome.status not in (500, 503):
+            self.live.held("I15")
+        elif not self._timed_out_early(outcome.entry, took_s):
+            self.live.broken(
+                "I15",
+                f"{outcome.kind} of {outcome.target[:60]} through {outcome.entry}, begun at "
+                f"{outcome.begun:.3f}, ended with {outcome.word or outcome.status} after "
+                f"{took_s:.3f} s, although only {min(down)} was down: {outcome.told}",
+            )
+
+    def _timed_out_early(self, entry: str, took_s: float) -> bool:
+        timeout = self.world.hosts[entry].config.limits.request_timeout
+        return timeout < DETECTION_S and took_s > 0.9 * timeout
+
+    def _had_only_crashes(self, since: float) -> bool:
+        """Return True if no other fault has happened since that time, and no disk has lost data."""
+        began = self.world.only_crashes_since
+        if began is None or self.live.spoiled:
+            return False
+        return max(began, self._ring_changed_at) <= since
+
+    def _was_ready(self, name: str, since: float) -> bool:
+        host = self.world.hosts[name]
+        starts, ready_at = self._ready.get(name, (0, 0.0))
+        is_running = host.node is not None and bool(host.node.running)
+        return is_running and starts == host.starts and ready_at <= since
+
+
+def _needs_two_replicas(outcome: Outcomes) -> bool:
+    return (
+        outcome.uses_defaults and not outcome.stale and outcome.target.partition("/")[0] in BUCKETS
+    )
