@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
 from dynamo.sim.world.world import World
 from tests.sim.test_lost_disk import Bodies, fill, lose, refilling, world_of
-from tests.support.simulated import finish, finish_all, put, read, reading
+from tests.support.simulated import finish, finish_all, put, reading
 
 GONE = "n2"
 END_S = 120.0
@@ -147,8 +148,12 @@ def test_a_restored_disk_recovers_as_soon_as_a_peer_reports_the_loss() -> None:
     world.start("n3")
     world.start("n1")
     world.run_for(2)
-    with pytest.raises(DynamoError):
-        read(world, "n1", "k", r=2)
+    # The read gets no answer for as long as n1 has not given up on the silent member.
+    waiting = Deferred.fromCoroutine(reading(world, "n1", "k", r=2))
+    view = world.node("n1").view
+    assert view.is_doubtful("n2")
+    assert world.schedule.run_while(lambda: view.is_doubtful("n2"), world.schedule.now + 10)
+    assert not waiting.called
     assert not refilling(world, "n1")
     knows.resume()
     deadline = world.schedule.now + 10
