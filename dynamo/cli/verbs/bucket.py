@@ -15,7 +15,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, quoted
 from dynamo.client.option_types import COUNT, DURATION, SIZE
 from dynamo.client.places import STORED_PATH
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
 from dynamo.features.codes import printing as codes
@@ -156,7 +156,10 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
             "agree, add --conflicts latest."
         )
     if given.get("conflicts") == "latest" != now["conflicts"] and not yes:
-        _confirm_discarding_siblings(name)
+        confirm_or_warn(
+            f"Files in {printable(name)} that have siblings keep only the newest one. Switching "
+            "back does not restore the others."
+        )
     if given:
         answer = client.ask("PUT", path, body=kept | given)
     if settings:
@@ -170,18 +173,6 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
         if coded.status == 200 and coded.json()["code"] != "off":
             text = _with_code(text, coded)
     session.print_or_say(answer, text)
-
-
-def _confirm_discarding_siblings(name: str) -> None:
-    """Ask on a terminal. Scripts have never needed --yes here, so they only get a warning."""
-    warning = (
-        f"Files in {printable(name)} that have siblings keep only the newest one. Switching back "
-        "does not restore the others."
-    )
-    if sys.stdin.isatty() and sys.stderr.isatty():
-        click.confirm(f"{warning} Continue?", abort=True, err=True)
-    else:
-        click.echo(f"Warning: {warning}", err=True)
 
 
 def _with_code(text: str, code: NodeAnswer) -> str:

@@ -182,10 +182,10 @@ def test_inspect_shows_what_each_node_holds() -> None:
     cluster = TestCluster(4)
     a, b, c, d = cluster.ranking("k")
     cluster.put_without(c, a, "k", b"x")
-    partition, preference, replies = cluster.run(
+    record_id, preference, replies = cluster.run(
         inspect_key(cluster.nodes[a].coordinator, "b", "k")
     )
-    assert cluster.ring.ranking(partition) == (a, b, c, d)
+    assert cluster.ring.ranking(cluster.ring.partition(*record_id)) == (a, b, c, d)
     assert preference.target(d) is not None
     assert list(replies) == [a, b, c, d]
     assert isinstance(replies[c], Exception)
