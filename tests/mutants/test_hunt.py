@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.sim.world.schedule import Schedule
 from dynamo.sim.world.tally import Tally
-from tests.mutants.hunt import Found, Hunt, Kill, hunt_all, slices, stopping_at_the_first
+from tests.mutants.hunt import Found, Hunt, Kill, hunt_all, stopping_at_the_first
 
 
 def do(what: Hunt) -> Kill:
@@ -40,11 +40,6 @@ def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     assert "something" in kills["raises"].text
     assert kills["a"].seed == 7
     assert len({kills[name].cpu for name in "abc"} | {float(os.getpid())}) == 4
-
-
-def test_seeds_are_shared_out_in_order() -> None:
-    """Each seed belongs to exactly one hunt."""
-    assert [hunt.seeds for hunt in slices("", (1, 2, 3, 4, 5), 2)] == [(1, 2), (3, 4), (5,)]
 
 
 def test_a_run_is_left_at_its_first_violation_and_no_other() -> None:

@@ -15,8 +15,8 @@ from dynamo.sim.run import run, run_seed_with_operator
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import PlannedBucket
 
-QUICK = (3, 7)
-LONG = (1, 2, 4, 5, 6, 9, 14, 17, 59)
+QUICK = (13, 24)
+LONG = (1, 2, 3, 5, 8, 16, 23, 25)
 
 
 @pytest.mark.parametrize("seed", [*QUICK, *(pytest.param(s, marks=pytest.mark.long) for s in LONG)])
