@@ -16,6 +16,7 @@ const WORDS = {
   tombstones: "Forget deleted files",
   proposals: "End unfinished conditional writes",
   reaper: "Free the room of deleted buckets",
+  inventory: "Check which data is stored completely",
   coding: "Turn large files into fragments",
   rebuilding: "Have lost fragments made again",
   fragments: "Check and move its fragments",
