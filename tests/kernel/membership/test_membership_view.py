@@ -312,7 +312,8 @@ def take_out(by: TestNode, name: str) -> Deferred[Layout]:
 def watched(node: TestNode) -> tuple[object, ...]:
     """Return the state whose changes must change `epoch`."""
     view, names = node.view, sorted(node.liveness())
-    return view.layout.version, [(n, view.is_healthy(n), view.is_doubtful(n)) for n in names]
+    health = [(n, view.is_healthy(n), view.is_doubtful(n)) for n in names]
+    return view.layout.version, health, sorted(view.peers.returning)
 
 
 @pytest.mark.long
