@@ -296,6 +296,9 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
         for name in cluster.nodes:
             await cluster.sees(name, "n3", "dead")
         body = b'{"name": "n3", "force": true}'
+        if asked == "n1":  # This release needs consent to give up the files with n=1.
+            assert (await cluster.ask(asked, "POST", "/v1/cluster/remove", body)).status == 409
+            body = b'{"name": "n3", "force": true, "accept_loss": true}'
         assert (await cluster.ask(asked, "POST", "/v1/cluster/remove", body)).status == 202
         await cluster.steady()
         assert set(await cluster.members("n1")) == {"n1", "n2"}

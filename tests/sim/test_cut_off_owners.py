@@ -83,8 +83,9 @@ def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
     run.world.run_for(10.0)
     run.check_strict_read()
     assert run.stage == "coming"
-    why = f"Without {run.leaver} and {run.lost}, most owners"
-    assert why in " ".join(run.changes(run.here).layouts.waits_for())
+    waits = " ".join(run.changes(run.here).layouts.waits_for())
+    assert f"{run.leaver} must hand over data before leaving" in waits
+    assert f"Without {run.lost}, most owners" in waits
     run.heal()
     run.wait(lambda: run.stage == "steady")
     run.check_strict_read()
