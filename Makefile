@@ -164,7 +164,7 @@ $(STAMP): $(NODE_STAMP)
 
 # The clients need their own versions of the AWS libraries.
 # Restic comes from the system's packages. Only its file is taken, so this needs no rights.
-# MinIO and Garage, to which mirrors are tested, come from conda-forge.
+# MinIO, its client and Garage come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
@@ -182,7 +182,7 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 	fi; \
 	if command -v micromamba >/dev/null; then \
 		micromamba create --quiet --yes --prefix $(abspath $(CLIENTS))/stores --channel conda-forge \
-			minio-server=2025.01.20 garage=2.2.0 \
-			&& ln -s ../stores/bin/minio ../stores/bin/garage $(CLIENTS)/bin; \
+			minio-server=2025.01.20 minio-client=2025.08.13.08.35.41 garage=2.2.0 \
+			&& ln -s ../stores/bin/minio ../stores/bin/mc ../stores/bin/garage $(CLIENTS)/bin; \
 	fi; \
 	touch $@

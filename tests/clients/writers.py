@@ -60,7 +60,17 @@ class Lance:
         self.library.write_dataset(table_of([]), self.url)
 
     def add(self, number: int) -> None:
-        self.library.write_dataset(table_of([number]), self.url, mode="append")
+        # The library's backoff grows with the latency of its first attempt, and it gives up after
+        # 30 seconds. It has then lost a race to another writer, and committed nothing.
+        for _ in range(ALL):
+            try:
+                self.library.write_dataset(table_of([number]), self.url, mode="append")
+            except OSError as error:
+                if "Too many concurrent writers" not in str(error):
+                    raise
+            else:
+                return
+        raise AssertionError("more conflicts than commits")
 
     def read(self) -> list[int]:
         return self.library.dataset(self.url).to_table()["number"].to_pylist()
@@ -151,9 +161,12 @@ if __name__ == "__main__":
     if job == "create":
         program.create()
     elif job == "read":
-        print(json.dumps(program.read()))
+        print(json.dumps(program.read()), flush=True)
     else:
         print("ready", flush=True)
         sys.stdin.read()  # All writers begin at once.
         for number in share(int(job)):
             program.add(number)
+    # Skip the interpreter's finalization, during which the Tokio threads of these libraries can
+    # abort the process (PyO3/pyo3-async-runtimes#40).
+    os._exit(0)
