@@ -19,7 +19,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.runtime.memory_budget import MemoryBudget
@@ -99,7 +99,7 @@ class Replica(Protocol):
         One more request then costs almost nothing, so such a node is a good choice.
         """
 
-    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Send one operation to the node and return its reply.
 
         Errors of the operation are raised, never returned as an `ErrorReply`. If the node itself

@@ -98,6 +98,8 @@ class FarPeer:
             result = decode_replies(answer)[0]
             if isinstance(result, ErrorReply):
                 raise error_codec.decode_error(self.name, result)
+            if not isinstance(result, op.reply_type):
+                raise PeerBroke(self.name, "sent a reply of the wrong type")
             return result
 
         return self._carry(op, do).addCallback(decoded)

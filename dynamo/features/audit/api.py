@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.features.audit.messages import AuditReply, AuditSearch
+from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.audit.rules import (
     DELETING,
     NUMBER_MAX,
@@ -91,7 +91,6 @@ class AuditApi:
             coordinator.view,
             coordinator.clock,
             AuditSearch(query, asked),
-            AuditReply,
             PATIENCE_S,
         )
         silent = [each for each in silent if host_of(each.node) not in replies]

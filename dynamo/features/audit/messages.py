@@ -7,16 +7,6 @@ from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
 
 
-class AuditSearch(PeerRequest, frozen=True, tag=120):
-    """Ask a member for the newest entries that match a query."""
-
-    lane = RELAYS
-    since = AUDITS_AND_TRACES
-
-    query: AuditQuery
-    limit: int
-
-
 class AuditReply(PeerReply, frozen=True, tag=120):
     """The reply to `AuditSearch`."""
 
@@ -25,6 +15,16 @@ class AuditReply(PeerReply, frozen=True, tag=120):
 
     beginnings: dict[Kind, int]
     """The lowest number that is kept, for each kind that has lost older entries."""
+
+
+class AuditSearch(PeerRequest[AuditReply], frozen=True, tag=120):
+    """Ask a member for the newest entries that match a query."""
+
+    lane = RELAYS
+    since = AUDITS_AND_TRACES
+
+    query: AuditQuery
+    limit: int
 
 
 MESSAGES = (AuditSearch, AuditReply)

@@ -95,7 +95,7 @@ class Asker:
 
     async def _call(self, name: str, op: KeepFragments) -> KeepReply:
         reply = await self.plans.view.replica(name).call(op)
-        if not isinstance(reply, KeepReply) or len(reply.answers) != len(op.files):
+        if len(reply.answers) != len(op.files):
             raise PeerBroke(name, "did not answer about fragments")
         self.share = min(self.share, reply.share)
         (self.full.add if reply.is_full else self.full.discard)(name)

@@ -230,7 +230,7 @@ class Freeing(Task):
             return False
         op, layout = BucketsFreed(tuple(waiting[:BATCH])), plans.view.layout
         replies = await all_results(plans.view.replica(name).call(op) for name in names)
-        answers = [reply.yes if isinstance(reply, YesReply) else () for reply in replies]
+        answers = [reply.yes for reply in replies]
         freed = {i for i, *yes in zip(op.bucket_ids, *answers, strict=False) if all(yes)}
         if plans.view.layout == layout:
             self._unneeded |= freed

@@ -9,7 +9,7 @@ import msgspec
 from dynamo.features.codes.rules.placement import Terms
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
-from dynamo.kernel.wire.control_messages import TOMBSTONES
+from dynamo.kernel.wire.control_messages import TOMBSTONES, TombstoneCheckReply
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import CODED_FILES, FULL_CLUSTERS
 
@@ -44,7 +44,21 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
     """In a request they are left out, unless the holder has asked for them."""
 
 
-class KeepFragments(PeerRequest, frozen=True, tag=100):
+class KeepReply(PeerReply, frozen=True, tag=100):
+    """The reply to `KeepFragments`."""
+
+    answers: tuple[Answer, ...]
+    why: str = ""
+    """The reason for a `no`."""
+
+    share: float = 1.0
+    """The share of time, from 0 to 1, that background work may use on the peer."""
+
+    is_full: bool = False
+    """True if the peer's disk has refused its last fragment."""
+
+
+class KeepFragments(PeerRequest[KeepReply], frozen=True, tag=100):
     """Ask a holder to have its fragment of each of these files, under these terms."""
 
     lane = BUILDS
@@ -69,7 +83,7 @@ TurnStep = Literal["check", "build", "release"]
 have theirs, so it is time to try freeing the old ones."""
 
 
-class BuildInTurn(PeerRequest, frozen=True, tag=160):
+class BuildInTurn(PeerRequest[KeepReply], frozen=True, tag=160):
     """Ask a holder to spend its last free space on one file (`dynamo.features.codes.turns`).
 
     The reply is a `KeepReply`, whose `yes` allows nothing to be freed.
@@ -85,135 +99,6 @@ class BuildInTurn(PeerRequest, frozen=True, tag=160):
 
     def payload_bytes(self) -> int:
         return len(self.file.key) + (DIGEST_BYTES + 2) * len(self.file.chunks)
-
-
-class FindChunks(PeerRequest, frozen=True, tag=101):
-    """Ask what the peer has of the chunk `digest` of a key, and of the chunks that follow it."""
-
-    lane = SEARCHES
-    since = CODED_FILES
-
-    bucket_id: bytes
-    key: bytes
-    digest: bytes
-
-
-class NameFragments(PeerRequest, frozen=True, tag=102):
-    """Tell the first owner of some keys that the sender has fragments of these contents."""
-
-    lane = CHORES
-    since = CODED_FILES
-
-    contents: tuple[Content, ...]
-
-
-class FragmentCheck(PeerRequest, frozen=True, tag=103):
-    """Ask if the peer has no version with each content. It takes the place of `TombstoneCheck`."""
-
-    lane = TOMBSTONES
-    since = CODED_FILES
-
-    sender: str
-    ring: str
-    number: int
-    contents: tuple[Content, ...]
-
-
-class FragmentPurge(PeerRequest, frozen=True, tag=104):
-    """Tell the peer to delete its fragments of these contents, in place of `TombstonePurge`."""
-
-    lane = TOMBSTONES
-    since = CODED_FILES
-
-    sender: str
-    number: int
-    contents: tuple[Content, ...]
-
-
-class BucketsFreed(PeerRequest, frozen=True, tag=105):
-    """Ask for each bucket if the peer knows that it is deleted, and has no record of it left."""
-
-    lane = CHORES
-    since = CODED_FILES
-
-    bucket_ids: tuple[bytes, ...]
-
-
-class ReadCoding(PeerRequest, frozen=True, tag=106):
-    """Ask how far the peer is with the files of each bucket that has a code."""
-
-    lane = SEARCHES
-    since = CODED_FILES
-
-
-class ListFragments(PeerRequest, frozen=True, tag=107):
-    """Ask for the large versions and the fragments that the peer has of a key."""
-
-    lane = SEARCHES
-    since = CODED_FILES
-
-    bucket_id: bytes
-    key: bytes
-
-
-class Source(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk of a stripe, and a member that has it."""
-
-    index: int
-    digest: bytes
-    holder: str
-    size: int = 0
-    """Its length, if that is known."""
-
-
-class ComputeChunk(PeerRequest, frozen=True, tag=108):
-    """Ask the peer to compute the chunk `index` of a stripe, and to send it."""
-
-    lane = STRIPES
-    since = CODED_FILES
-
-    k: int
-    index: int
-    sources: tuple[Source, ...]
-    """As many as the stripe has data chunks. For parity, they are these."""
-
-    size: int = 0
-    """The length of the chunk, unless it is parity."""
-
-
-class FragmentsLost(PeerRequest, frozen=True, tag=109):
-    """Tell the peer that the sender has lost fragments of a bucket, of unknown keys."""
-
-    lane = CHORES
-    since = CODED_FILES
-
-    bucket_id: bytes
-
-
-class KeepReply(PeerReply, frozen=True, tag=100):
-    """The reply to `KeepFragments`."""
-
-    answers: tuple[Answer, ...]
-    why: str = ""
-    """The reason for a `no`."""
-
-    share: float = 1.0
-    """The share of time, from 0 to 1, that background work may use on the peer."""
-
-    is_full: bool = False
-    """True if the peer's disk has refused its last fragment."""
-
-
-class Stripe(msgspec.Struct, frozen=True, array_like=True):
-    """A stripe with one of its parity chunks."""
-
-    k: int
-    chunks: tuple[bytes, ...]
-    """The data chunks. The last stripe of a file may have fewer than k."""
-
-    sizes: tuple[int, ...]
-    index: int
-    parity: bytes
 
 
 class FoundReply(PeerReply, frozen=True, tag=101):
@@ -235,10 +120,155 @@ class FoundReply(PeerReply, frozen=True, tag=101):
     """The last stripe of each of its fragments, if that is cut."""
 
 
+class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
+    """Ask what the peer has of the chunk `digest` of a key, and of the chunks that follow it."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+    bucket_id: bytes
+    key: bytes
+    digest: bytes
+
+
 class YesReply(PeerReply, frozen=True, tag=102):
     """The reply to `BucketsFreed`. To `NameFragments` and `FragmentsLost` it has no answers."""
 
     yes: tuple[bool, ...] = ()
+
+
+class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
+    """Tell the first owner of some keys that the sender has fragments of these contents."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    contents: tuple[Content, ...]
+
+
+class FragmentCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=103):
+    """Ask if the peer has no version with each content. It takes the place of `TombstoneCheck`."""
+
+    lane = TOMBSTONES
+    since = CODED_FILES
+
+    sender: str
+    ring: str
+    number: int
+    contents: tuple[Content, ...]
+
+
+class FragmentPurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=104):
+    """Tell the peer to delete its fragments of these contents, in place of `TombstonePurge`."""
+
+    lane = TOMBSTONES
+    since = CODED_FILES
+
+    sender: str
+    number: int
+    contents: tuple[Content, ...]
+
+
+class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):
+    """Ask for each bucket if the peer knows that it is deleted, and has no record of it left."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    bucket_ids: tuple[bytes, ...]
+
+
+class CodingReply(PeerReply, frozen=True, tag=106):
+    """The reply to `ReadCoding`."""
+
+    buckets: tuple[BucketCoding, ...]
+    lacks_fragments: bool
+    """True while the member builds fragments. Only release 0.4.0 reads this."""
+
+
+class ReadCoding(PeerRequest[CodingReply], frozen=True, tag=106):
+    """Ask how far the peer is with the files of each bucket that has a code."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+
+class FragmentsReply(PeerReply, frozen=True, tag=107):
+    """The reply to `ListFragments`."""
+
+    versions: tuple[tuple[str, bytes, bool], ...]
+    """The id of each large version, that of its content, and True if it is coded here."""
+
+    fragments: tuple[tuple[bytes, int, int], ...]
+    """The id of the content, k and the index of each fragment."""
+
+
+class ListFragments(PeerRequest[FragmentsReply], frozen=True, tag=107):
+    """Ask for the large versions and the fragments that the peer has of a key."""
+
+    lane = SEARCHES
+    since = CODED_FILES
+
+    bucket_id: bytes
+    key: bytes
+
+
+class Source(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk of a stripe, and a member that has it."""
+
+    index: int
+    digest: bytes
+    holder: str
+    size: int = 0
+    """Its length, if that is known."""
+
+
+class ComputedReply(PeerReply, frozen=True, tag=108):
+    """The reply to `ComputeChunk`."""
+
+    data: bytes
+    digest: bytes = b""
+    sizes: tuple[int, ...] = ()
+    """For parity: its name, and the lengths of the stripe's data chunks."""
+
+    def payload_bytes(self) -> int:
+        return len(self.data)
+
+
+class ComputeChunk(PeerRequest[ComputedReply], frozen=True, tag=108):
+    """Ask the peer to compute the chunk `index` of a stripe, and to send it."""
+
+    lane = STRIPES
+    since = CODED_FILES
+
+    k: int
+    index: int
+    sources: tuple[Source, ...]
+    """As many as the stripe has data chunks. For parity, they are these."""
+
+    size: int = 0
+    """The length of the chunk, unless it is parity."""
+
+
+class FragmentsLost(PeerRequest[YesReply], frozen=True, tag=109):
+    """Tell the peer that the sender has lost fragments of a bucket, of unknown keys."""
+
+    lane = CHORES
+    since = CODED_FILES
+
+    bucket_id: bytes
+
+
+class Stripe(msgspec.Struct, frozen=True, array_like=True):
+    """A stripe with one of its parity chunks."""
+
+    k: int
+    chunks: tuple[bytes, ...]
+    """The data chunks. The last stripe of a file may have fewer than k."""
+
+    sizes: tuple[int, ...]
+    index: int
+    parity: bytes
 
 
 class FragmentUsage(msgspec.Struct, frozen=True, array_like=True):
@@ -281,36 +311,6 @@ class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
 
     usage: FragmentUsage | None = None
     """None until the member has measured its fragments."""
-
-
-class CodingReply(PeerReply, frozen=True, tag=106):
-    """The reply to `ReadCoding`."""
-
-    buckets: tuple[BucketCoding, ...]
-    lacks_fragments: bool
-    """True while the member builds fragments. Only release 0.4.0 reads this."""
-
-
-class FragmentsReply(PeerReply, frozen=True, tag=107):
-    """The reply to `ListFragments`."""
-
-    versions: tuple[tuple[str, bytes, bool], ...]
-    """The id of each large version, that of its content, and True if it is coded here."""
-
-    fragments: tuple[tuple[bytes, int, int], ...]
-    """The id of the content, k and the index of each fragment."""
-
-
-class ComputedReply(PeerReply, frozen=True, tag=108):
-    """The reply to `ComputeChunk`."""
-
-    data: bytes
-    digest: bytes = b""
-    sizes: tuple[int, ...] = ()
-    """For parity: its name, and the lengths of the stripe's data chunks."""
-
-    def payload_bytes(self) -> int:
-        return len(self.data)
 
 
 MESSAGES = (

@@ -30,7 +30,6 @@ from dynamo.kernel.quorum.poll import Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.replica.transfer import Fetch
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
 from dynamo.runtime.outcomes import all_results
 from dynamo.runtime.worker_threads import Run
@@ -225,11 +224,11 @@ class FragmentReader:
 
     async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
         """Ask members what they have from this chunk on. Return the versions of their layouts."""
-        view, poll = self.shared.plans.view, Poll[str, PeerReply](self.shared.clock)
+        view, poll = self.shared.plans.view, Poll[str, FoundReply](self.shared.clock)
         for name in sorted(names):
             poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
         await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
-        found = {name: a for name, a in poll.answers.items() if isinstance(a, FoundReply)}
+        found = dict(poll.answers)
         self._silent |= names - found.keys()
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
             self._holders, self._stripes = {}, {}

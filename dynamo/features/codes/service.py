@@ -29,7 +29,7 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.hooks import RecordChange
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 
 
 def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
@@ -77,7 +77,7 @@ class Codes:
         background.transfer.kept_data.append(self.moving)
         kernel.env.metrics.add_gauges(self.status.readings)
 
-    def _handlers(self, finder: Finder) -> dict[type[PeerRequest], Handler]:
+    def _handlers(self, finder: Finder) -> dict[type[AnyRequest], Handler]:
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),

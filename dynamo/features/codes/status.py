@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeVar
 
 import attrs
 
@@ -25,14 +24,12 @@ from dynamo.features.codes.rules import problems
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
-from dynamo.ops.cluster.survey import ask_members
+from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.ops.problems.rules.snapshot import Problem
 
 PATIENCE_S = 2.0
 """Seconds that a member has to answer."""
-
-R = TypeVar("R", bound=PeerReply)
 
 
 @attrs.frozen
@@ -92,7 +89,7 @@ class CodeStatus:
         """Return the total of each bucket by id. The part of silent members is estimated."""
         ring = self.plans.view.ring
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
-        replies = await self._ask(owned, ReadCoding(), CodingReply)
+        replies = await self._ask(owned, ReadCoding())
         share = sum(owned[name] for name in replies) / max(sum(owned.values()), 1)
         parts: dict[bytes, dict[str, BucketCoding]] = {}
         for name, reply in replies.items():
@@ -119,12 +116,12 @@ class CodeStatus:
     async def find_fragments(self, plan: CodePlan, key: bytes) -> dict[str, FragmentsReply]:
         """Return what each member has of a key, if it answers. An earlier code may reach far."""
         op = ListFragments(plan.bucket_id, key)
-        return await self._ask(self.plans.everybody(), op, FragmentsReply)
+        return await self._ask(self.plans.everybody(), op)
 
-    async def _ask(self, names: Iterable[str], op: PeerRequest, kind: type[R]) -> dict[str, R]:
+    async def _ask(self, names: Iterable[str], op: PeerRequest[Reply]) -> dict[str, Reply]:
         view = self.plans.view
         asked = filter(view.is_healthy, names)
-        return (await ask_members(view, self.coding.clock, asked, op, kind, PATIENCE_S))[0]
+        return (await ask_members(view, self.coding.clock, asked, op, PATIENCE_S))[0]
 
     def problems(self) -> Iterator[Problem]:
         """Yield the problems that this member knows of."""

@@ -24,8 +24,8 @@ from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
 from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.storage.disk.chunks import digest_of, verify
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.runtime.memory_budget import MemoryLease
 
 COMPUTE_S = 2 * SILENT_S
@@ -79,17 +79,16 @@ class Stripes:
         if index < k and reader.holders_of(chunks[index]):
             data = await reader.read(chunks[index])
             return Made(chunks[index], data) if data else None
-        view, poll = self.readers.plans.view, Poll[str, PeerReply](self.readers.clock)
+        view, clock = self.readers.plans.view, self.readers.clock
         if (found := _find_helper(reader, k, index, chunks)) is None:
             return None
         helper, op = found
-        poll.ask(helper, view.replica(helper).call(op))
-        await poll.wait(COMPUTE_S)
-        if isinstance(reply := poll.answers.get(helper), ComputedReply):
+        replies, errors = await ask_members(view, clock, [helper], op, COMPUTE_S)
+        if (reply := replies.get(helper)) is not None:
             digest = chunks[index] if index < k else reply.digest
             if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
                 return Made(digest, reply.data, reply.sizes)
-        elif poll.open:
+        elif not errors:
             reader.avoid(helper)
         return None
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from dynamo.errors import DynamoError, PeerBroke
 from dynamo.features.codes.asking import Asker, Verdict
-from dynamo.features.codes.messages import Answer, BuildInTurn, CodedFile, KeepReply, TurnStep
+from dynamo.features.codes.messages import Answer, BuildInTurn, CodedFile, TurnStep
 from dynamo.features.codes.rules.placement import CodePlan
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
@@ -39,7 +39,7 @@ async def _take_turns(view: ClusterView, plan: CodePlan, file: CodedFile) -> boo
 
     async def ask(name: str, step: TurnStep) -> Answer:
         reply = await view.replica(name).call(BuildInTurn(plan.bucket_id, plan.terms, file, step))
-        if not isinstance(reply, KeepReply) or len(reply.answers) != 1:
+        if len(reply.answers) != 1:
             raise PeerBroke(name, "did not answer about a fragment")
         return reply.answers[0]
 

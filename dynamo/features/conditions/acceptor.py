@@ -40,7 +40,7 @@ from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 BALLOTS = b"ballots"
@@ -74,7 +74,7 @@ class Acceptor:
         self._bound = int.from_bytes(stored or b"")
         self.promises.promise_all(self._bound)
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request, for
         `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {

@@ -14,44 +14,6 @@ from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 PROMISES = Lane(2)
 
 
-class Prepare(PeerRequest, frozen=True, tag=60):
-    """Ask an owner to promise that it accepts no proposal for a file with a lower ballot."""
-
-    lane = PROMISES
-    since = CONDITIONAL_WRITES
-    is_foreground = needs_same_ring = True
-
-    bucket_id: bytes
-    key: bytes
-    ballot: int
-
-
-class Accept(PeerRequest, frozen=True, tag=61):
-    """Ask an owner to store a proposal in place of the last one for the file."""
-
-    lane = WRITES
-    since = CONDITIONAL_WRITES
-    is_foreground = needs_same_ring = is_fenced = True
-
-    proposal: Proposal
-
-    def payload_bytes(self) -> int:
-        return len(self.proposal.key) + size_of(self.proposal.record)
-
-
-class TakeOver(PeerRequest, frozen=True, tag=62):
-    """Ask a member to promise a ballot for all files, and to send its proposals."""
-
-    lane = VOTES
-    since = CONDITIONAL_WRITES
-
-    ballot: int
-    """0 asks only for the highest ballot that the member has promised."""
-
-    after: bytes = b""
-    """`ProposalsReply.last` of the reply before."""
-
-
 class Promised(PeerReply, frozen=True, tag=60):
     """The reply to `Prepare`."""
 
@@ -68,14 +30,39 @@ class Promised(PeerReply, frozen=True, tag=60):
         return 0 if self.proposal is None else size_of(self.proposal.record)
 
 
-class Accepted(PeerReply, frozen=True, tag=61):
-    """The reply to `Accept`, sent when the proposal is on disk."""
-
-
 class Outbid(PeerReply, frozen=True, tag=63):
     """The reply to `Prepare` or `Accept` if the owner has promised this ballot to somebody else."""
 
     ballot: int
+
+
+class Prepare(PeerRequest[Promised | Outbid], frozen=True, tag=60):
+    """Ask an owner to promise that it accepts no proposal for a file with a lower ballot."""
+
+    lane = PROMISES
+    since = CONDITIONAL_WRITES
+    is_foreground = needs_same_ring = True
+
+    bucket_id: bytes
+    key: bytes
+    ballot: int
+
+
+class Accepted(PeerReply, frozen=True, tag=61):
+    """The reply to `Accept`, sent when the proposal is on disk."""
+
+
+class Accept(PeerRequest[Accepted | Outbid], frozen=True, tag=61):
+    """Ask an owner to store a proposal in place of the last one for the file."""
+
+    lane = WRITES
+    since = CONDITIONAL_WRITES
+    is_foreground = needs_same_ring = is_fenced = True
+
+    proposal: Proposal
+
+    def payload_bytes(self) -> int:
+        return len(self.proposal.key) + size_of(self.proposal.record)
 
 
 class ProposalsReply(PeerReply, frozen=True, tag=62):
@@ -87,6 +74,19 @@ class ProposalsReply(PeerReply, frozen=True, tag=62):
     proposals: tuple[Proposal, ...] = ()
     last: bytes = b""
     """The row up to which the proposals are complete, b"" if there are no more."""
+
+
+class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
+    """Ask a member to promise a ballot for all files, and to send its proposals."""
+
+    lane = VOTES
+    since = CONDITIONAL_WRITES
+
+    ballot: int
+    """0 asks only for the highest ballot that the member has promised."""
+
+    after: bytes = b""
+    """`ProposalsReply.last` of the reply before."""
 
 
 MESSAGES = (Prepare, Accept, TakeOver, Promised, Accepted, Outbid, ProposalsReply)

@@ -127,7 +127,7 @@ class Round:
 
     async def _read_hinted(self, name: str) -> Record:
         """Return the record of a hint holder. Wait for it only while it is believed to be up."""
-        view, poll = self._replication.view, Poll[str, PeerReply](self._replication.clock)
+        view, poll = self._replication.view, Poll[str, ReadReply](self._replication.clock)
         poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
         while poll.open:
             await poll.wait(PATIENCE_S)
@@ -135,9 +135,7 @@ class Round:
                 raise PeerUnreachable(name, "holds hints for an owner, and is down")
         if poll.errors:
             raise poll.errors[name]
-        hinted = poll.answers[name]
-        assert isinstance(hinted, ReadReply)
-        return hinted.record
+        return poll.answers[name].record
 
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
         """Have a majority accept a proposal, and then store it.

@@ -23,19 +23,17 @@ from dynamo.errors import (
     DynamoError,
     MissingChunks,
     NoSuchBucket,
-    PeerBroke,
     PeerRefused,
     PeerUnreachable,
 )
 from dynamo.features.conditions.acceptor import Acceptor
-from dynamo.features.conditions.messages import ProposalsReply, TakeOver
+from dynamo.features.conditions.messages import TakeOver
 from dynamo.features.conditions.rules.ballots import AHEAD
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.replica.transfer import with_chunks
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 
 PATIENCE_S = 2.0
@@ -74,7 +72,7 @@ class ProposalTakeOver:
         asked = self.view.replica(name).call(TakeOver(0))
         asked.addTimeout(PATIENCE_S, self.clock, partial(_silent, name))
         try:
-            return _proposals(name, await asked).highest
+            return (await asked).highest
         except PeerRefused:
             return NO_BALLOTS
 
@@ -84,9 +82,7 @@ class ProposalTakeOver:
         in_flight, after = self.acceptor.records.in_flight, b""
         while True:
             with in_flight.work():
-                reply = _proposals(
-                    name, await self.view.replica(name).call(TakeOver(ballot, after))
-                )
+                reply = await self.view.replica(name).call(TakeOver(ballot, after))
                 for proposal in filter(self._is_owned, reply.proposals):
                     await self._store(proposal)
             if reply.last <= after:
@@ -122,12 +118,6 @@ async def _ask_each(
         else:
             outcome.raiseException()
     return results, errors
-
-
-def _proposals(name: str, reply: PeerReply) -> ProposalsReply:
-    if not isinstance(reply, ProposalsReply):
-        raise PeerBroke(name, "did not answer with its proposals")
-    return reply
 
 
 def _silent(name: str, result: object, seconds: float) -> NoReturn:

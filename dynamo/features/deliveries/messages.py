@@ -10,7 +10,16 @@ from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 
 
-class DeliveriesRead(PeerRequest, frozen=True, tag=90):
+class DeliveriesReply(PeerReply, frozen=True, tag=90):
+    """The reply to `DeliveriesRead`."""
+
+    deliveries: tuple[DeliveryStatus, ...]
+
+    lacking: tuple[tuple[str, str], ...]
+    """The kind and the name of each target that a bucket names and the member cannot serve."""
+
+
+class DeliveriesRead(PeerRequest[DeliveriesReply], frozen=True, tag=90):
     """Ask a member for the state of its deliveries."""
 
     lane = RELAYS
@@ -21,15 +30,6 @@ class DeliveriesRead(PeerRequest, frozen=True, tag=90):
 
     bucket: str = ""
     """The bucket whose deliveries are wanted, "" for all."""
-
-
-class DeliveriesReply(PeerReply, frozen=True, tag=90):
-    """The reply to `DeliveriesRead`."""
-
-    deliveries: tuple[DeliveryStatus, ...]
-
-    lacking: tuple[tuple[str, str], ...]
-    """The kind and the name of each target that a bucket names and the member cannot serve."""
 
 
 MESSAGES = (DeliveriesRead, DeliveriesReply)

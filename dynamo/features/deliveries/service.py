@@ -36,6 +36,7 @@ from dynamo.features.deliveries.worker import (
 from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.ops.problems.rules.snapshot import Problem
 
@@ -186,12 +187,8 @@ class DeliveryService:
 
     async def _ask(self, members: list[str], op: DeliveriesRead) -> dict[str, DeliveriesReply]:
         """Return the replies of those members that answer in time."""
-        calls = [
-            self._view.replica(name).call(op).addTimeout(ASK_S, self._clock) for name in members
-        ]
-        results = await DeferredList(calls, consumeErrors=True)
-        replies = zip(members, (reply for _, reply in results), strict=True)
-        return {name: reply for name, reply in replies if isinstance(reply, DeliveriesReply)}
+        replies, _ = await ask_members(self._view, self._clock, members, op, ASK_S)
+        return {name: replies[name] for name in members if name in replies}
 
     async def _hear(self) -> None:
         """Ask the members on which this one relies."""

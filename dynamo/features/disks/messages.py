@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.wire.message import PeerRequest
-from dynamo.kernel.wire.peer_messages import CHUNK_LISTS
+from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, ChunksReply
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 
 
-class ChunksUnused(PeerRequest, frozen=True, tag=151):
+class ChunksUnused(PeerRequest[ChunksReply], frozen=True, tag=151):
     """Ask which of these chunks no record or fragment of the peer refers to."""
 
     lane = CHUNK_LISTS
@@ -17,7 +17,7 @@ class ChunksUnused(PeerRequest, frozen=True, tag=151):
     digests: tuple[bytes, ...]
 
 
-class AdoptFragment(PeerRequest, frozen=True, tag=152):
+class AdoptFragment(PeerRequest[ChunksReply], frozen=True, tag=152):
     """Store a fragment whose surviving chunks were sent before. The reply has the missing ones."""
 
     lane = CHUNK_LISTS

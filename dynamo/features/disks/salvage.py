@@ -28,10 +28,9 @@ from dynamo.errors import (
     DynamoError,
     MissingChunks,
     NotReady,
-    PeerBroke,
     Refused,
 )
-from dynamo.features.codes.messages import FragmentsLost, FragmentsReply, ListFragments
+from dynamo.features.codes.messages import FragmentsLost, ListFragments
 from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.disks.messages import AdoptFragment, ChunksUnused
 from dynamo.features.disks.retired_disk import CHUNK_FOLDERS, RetiredDisk, StoredFile, find_retired
@@ -44,7 +43,7 @@ from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.records import fragment_rows
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.runtime.byte_source import LARGE_READ
@@ -101,7 +100,7 @@ class DiskSalvage:
     moving: FragmentMoving
     _is_running: bool = False
 
-    def handlers(self) -> dict[type[PeerRequest], Handler]:
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
         """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             ChunksUnused: lambda op: Deferred.fromCoroutine(self._find_unused(op)),
@@ -213,7 +212,7 @@ class _Run:
     async def _offer_chunks(self, disk: RetiredDisk, digests: list[bytes]) -> None:
         async def offer(member: Replica) -> None:
             with self._noting_errors():
-                unused = await self._ask(member, ChunksUnused(tuple(digests)), ChunksReply)
+                unused = await self._ask(member, ChunksUnused(tuple(digests)))
                 used = [digest for digest in digests if digest not in unused.digests]
                 for digest in await find_unverified(member, used):
                     with self._noting_errors():
@@ -250,7 +249,7 @@ class _Run:
         op, lacking = ListFragments(bucket_id, fragment.key), []
         for name, index in holders.items():
             with self._noting_errors():
-                held = (await self._ask(view.replica(name), op, FragmentsReply)).fragments
+                held = (await self._ask(view.replica(name), op)).fragments
                 if (content, fragment.k, fragment.index) in held:
                     return None
                 if (content, plan.k, index) not in held:
@@ -269,7 +268,7 @@ class _Run:
                     await self._send(disk, digest, holder, upload)
                     sent.append(digest)
             if sent or not fragment.own_chunks:
-                reply = await self._ask(holder, AdoptFragment(bucket_id, fragment), ChunksReply)
+                reply = await self._ask(holder, AdoptFragment(bucket_id, fragment))
                 if not set(sent).isdisjoint(reply.digests):
                     raise NotReady(f"{holder.name} has not kept all chunks that it was sent.")
                 self.progress.fragments += 1
@@ -296,13 +295,10 @@ class _Run:
             result: T = await env.in_thread(call).addTimeout(READ_S, env.reactor, give_up)
             return result
 
-    async def _ask(self, member: Replica, op: PeerRequest, kind: type[T]) -> T:
+    async def _ask(self, member: Replica, op: PeerRequest[Reply]) -> Reply:
         if not self.kernel.cluster.view.is_healthy(member.name):
             raise NotReady(f"{member.name} is down. Start it, or remove it if it is gone for good.")
-        reply = await member.call(op)
-        if not isinstance(reply, kind):
-            raise PeerBroke(member.name, "sent an unexpected reply")
-        return reply
+        return await member.call(op)
 
     def _members(self) -> list[Replica]:
         view = self.kernel.cluster.view

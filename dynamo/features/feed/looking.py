@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.features.feed.messages import FeedLook, FeedLookReply
+from dynamo.features.feed.messages import FeedLook
 from dynamo.features.feed.rules.copies import FileCopy, FileRecords, FileState, merge_records
 from dynamo.features.feed.rules.page import FileFinding, PageWork
 from dynamo.features.feed.rules.position import Scope
@@ -25,9 +25,8 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.wire.message import PeerReply
 
 PATIENCE_S = 1.0
 """Seconds after which a page goes on without a member that is silent."""
@@ -89,17 +88,16 @@ class Looker:
             for name in self.page.holders[file].union(preference.all_owners):
                 wanted[name].append(file)
         view = self.coordinator.view
-        poll = Poll[str, PeerReply](self.coordinator.clock)
+        calls = {}
         for name in sorted(self.members & wanted.keys()):
             log = self.page.logs.get(name)
             after = log.last if log is not None and log.is_at_end else 0
             op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.order)
-            poll.ask(name, view.replica(name).call(op))
-        await poll.wait(PATIENCE_S)
-        self.members -= poll.open | poll.errors.keys()
+            calls[name] = view.replica(name).call(op)
+        replies, _ = await gather_replies(self.coordinator.clock, calls, PATIENCE_S)
+        self.members -= calls.keys() - replies.keys()
         copies: dict[bytes, dict[str, FileCopy]] = {file: {} for file in owners}
-        for name, reply in poll.answers.items():
-            assert isinstance(reply, FeedLookReply)
+        for name, reply in replies.items():
             for file, copy in zip(wanted[name], reply.copies, strict=False):
                 copies[file][name] = copy
         return copies

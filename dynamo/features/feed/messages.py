@@ -14,7 +14,11 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 FEEDS = Lane(2)
 
 
-class FeedRead(PeerRequest, frozen=True, tag=70):
+class FeedReadReply(PeerReply, frozen=True, tag=70):
+    news: MemberNews
+
+
+class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
     """Ask a member for the next entries of its log of a bucket. It begins one if it has none."""
 
     lane = FEEDS
@@ -33,7 +37,12 @@ class FeedRead(PeerRequest, frozen=True, tag=70):
     """A member that gets `FeedWake` at the next entry, if there is none now."""
 
 
-class FeedLook(PeerRequest, frozen=True, tag=71):
+class FeedLookReply(PeerReply, frozen=True, tag=71):
+    copies: tuple[FileCopy, ...]
+    """One for each file. The last ones are missing if the reply would be too large."""
+
+
+class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
     """Ask a member for its copies of some files."""
 
     lane = FEEDS
@@ -50,26 +59,17 @@ class FeedLook(PeerRequest, frozen=True, tag=71):
     """The highest order of this page, so that later pages get higher ones from any node."""
 
 
-class FeedWake(PeerRequest, frozen=True, tag=72):
+class FeedWakeReply(PeerReply, frozen=True, tag=72):
+    pass
+
+
+class FeedWake(PeerRequest[FeedWakeReply], frozen=True, tag=72):
     """Tell a member that waits for it that the sender's log of a bucket has a new entry."""
 
     lane = FEEDS
     since = HOSTS_AND_FEEDS
 
     bucket_id: bytes
-
-
-class FeedReadReply(PeerReply, frozen=True, tag=70):
-    news: MemberNews
-
-
-class FeedLookReply(PeerReply, frozen=True, tag=71):
-    copies: tuple[FileCopy, ...]
-    """One for each file. The last ones are missing if the reply would be too large."""
-
-
-class FeedWakeReply(PeerReply, frozen=True, tag=72):
-    pass
 
 
 MESSAGES = (FeedRead, FeedLook, FeedWake, FeedReadReply, FeedLookReply, FeedWakeReply)

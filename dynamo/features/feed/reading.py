@@ -14,7 +14,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import NotOffered, NotReady
 from dynamo.features.feed.looking import PATIENCE_S, Looker
-from dynamo.features.feed.messages import FeedRead, FeedReadReply
+from dynamo.features.feed.messages import FeedRead
 from dynamo.features.feed.rules.changes import (
     EVERYTHING,
     PAGE_MAX,
@@ -39,9 +39,8 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import is_there
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_time
 
@@ -183,7 +182,7 @@ class FeedReader:
         view, members = self.coordinator.view, self._members()
         # Each file is named by a few members, so a large cluster needs fewer names from each.
         share = min(limit, max(LOOKED_MAX, 4 * limit // len(members)))
-        poll = Poll[str, PeerReply](self._clock)
+        calls = {}
         for name in members:
             if name == view.name or is_there(view, name):
                 tag = tag_of(name)
@@ -191,9 +190,9 @@ class FeedReader:
                 waiter = view.name if is_waiting else ""
                 after = position.read.get(tag, 0)
                 op = FeedRead(position.bucket_id, scope, after, share, passed, waiter)
-                poll.ask(name, view.replica(name).call(op))
-        await poll.wait(PATIENCE_S)
-        news = {n: r.news for n, r in sorted(poll.answers.items()) if isinstance(r, FeedReadReply)}
+                calls[name] = view.replica(name).call(op)
+        replies, _ = await gather_replies(self._clock, calls, PATIENCE_S)
+        news = {name: replies[name].news for name in sorted(replies)}
         if 2 * len(hosts_of(news)) < len(hosts_of(members)):
             silent = ", ".join(hosts_of(name for name in members if name not in news))
             raise NotReady(f"A feed needs at least half of the nodes, and {silent} did not answer.")

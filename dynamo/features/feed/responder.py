@@ -26,7 +26,7 @@ from dynamo.kernel.replica.scanning import SCAN_BYTES
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 
 @attrs.define(eq=False)
@@ -50,7 +50,7 @@ class FeedResponder:
     _waiters: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that wait for the next entry, by bucket id."""
 
-    def handlers(self) -> dict[type[PeerRequest], Handler]:
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
         """Return the handler of each request, for
         `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}

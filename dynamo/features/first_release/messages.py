@@ -13,6 +13,7 @@ import msgspec
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
 FORWARDED = Lane(4)
 
@@ -39,7 +40,20 @@ class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
         return make_draft(**msgspec.structs.asdict(self))
 
 
-class Coordinate(PeerRequest, frozen=True, tag=3):
+class CoordinateReply(PeerReply, frozen=True, tag=3):
+    """The reply to `Coordinate`, with the fields of
+    `dynamo.kernel.coordinator.requests.WriteResult`."""
+
+    is_retired = True
+
+    coordinator: str
+    clocks: dict[str, dict[str, int]]
+    replicas: tuple[str, ...]
+    context: dict[str, int]
+    version: Version | None
+
+
+class Coordinate(PeerRequest[CoordinateReply], frozen=True, tag=3):
     """Ask a replica to give a write its dot, to store it, and to send it to the other replicas."""
 
     lane = FORWARDED
@@ -66,21 +80,8 @@ class Coordinate(PeerRequest, frozen=True, tag=3):
         return len(self.key) + size_of(Record({}, (self.draft.draft(),)))
 
 
-class CoordinateReply(PeerReply, frozen=True, tag=3):
-    """The reply to `Coordinate`, with the fields of
-    `dynamo.kernel.coordinator.requests.WriteResult`."""
-
-    is_retired = True
-
-    coordinator: str
-    clocks: dict[str, dict[str, int]]
-    replicas: tuple[str, ...]
-    context: dict[str, int]
-    version: Version | None
-
-
-class BucketMake(PeerRequest, frozen=True, tag=8):
-    """Ask the peer to create, change or delete a bucket. The reply is a `BucketClaimReply`."""
+class BucketMake(PeerRequest[BucketClaimReply], frozen=True, tag=8):
+    """Ask the peer to create, change or delete a bucket."""
 
     lane = FORWARDED
     is_retired = True

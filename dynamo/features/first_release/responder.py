@@ -17,7 +17,7 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
 
@@ -28,7 +28,7 @@ class FirstReleaseRequests:
     writer: WriteCoordinator
     buckets: BucketCoordinator
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Any]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Any]]:
         """Return the functions that answer peers, for `LocalReplica.handlers`."""
         return {
             Coordinate: lambda op: Deferred.fromCoroutine(self._write(op)),

@@ -140,8 +140,7 @@ def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
     )
 
 
-def _result(order: WriteOrder, reply: object) -> WriteResult:
-    assert isinstance(reply, CoordinateReply)
+def _result(order: WriteOrder, reply: CoordinateReply) -> WriteResult:
     if order.draft is not None and reply.version is None:
         raise Replaced
     return WriteResult(

@@ -6,10 +6,11 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.peers.message_table import Substitute
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.peer_messages import (
     ChunksKeep,
     ChunksMissing,
+    ChunksReply,
     Read,
     ReadReply,
     StampRead,
@@ -17,20 +18,19 @@ from dynamo.kernel.wire.peer_messages import (
 )
 
 
-def _read_stamp(peer: Replica, op: StampRead) -> Deferred[PeerReply]:
-    def highest_stamp(reply: PeerReply) -> PeerReply:
-        assert isinstance(reply, ReadReply)
+def _read_stamp(peer: Replica, op: StampRead) -> Deferred[StampReply]:
+    def highest_stamp(reply: ReadReply) -> StampReply:
         stamp = max((version.stamp for version in reply.record.versions), default=0)
         return StampReply(stamp, bool(op.write) and reply.record.has_write(op.write))
 
     return peer.call(Read(op.bucket_id, op.key, False)).addCallback(highest_stamp)
 
 
-def _look_for_chunks(peer: Replica, op: ChunksKeep) -> Deferred[PeerReply]:
+def _look_for_chunks(peer: Replica, op: ChunksKeep) -> Deferred[ChunksReply]:
     return peer.call(ChunksMissing(op.digests))
 
 
-SUBSTITUTES: dict[type[PeerRequest], Substitute] = {
+SUBSTITUTES: dict[type[AnyRequest], Substitute] = {
     StampRead: _read_stamp,
     ChunksKeep: _look_for_chunks,
 }

@@ -10,7 +10,14 @@ from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 
 
-class HostQuestion(PeerRequest, frozen=True, tag=95):
+class HostAnswer(PeerReply, frozen=True, tag=95):
+    """The reply to `HostQuestion`."""
+
+    body: bytes
+    """Each topic has its own format."""
+
+
+class HostQuestion(PeerRequest[HostAnswer], frozen=True, tag=95):
     """Ask a process about a topic, or give it an order."""
 
     lane = RELAYS
@@ -18,13 +25,6 @@ class HostQuestion(PeerRequest, frozen=True, tag=95):
 
     topic: str
     argument: str = ""
-
-
-class HostAnswer(PeerReply, frozen=True, tag=95):
-    """The reply to `HostQuestion`."""
-
-    body: bytes
-    """Each topic has its own format."""
 
 
 MESSAGES = (HostQuestion, HostAnswer)

@@ -19,8 +19,8 @@ from dynamo.kernel.hosts import host_of, index_of
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.ops.processes import HostProcesses
 
 OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
@@ -41,7 +41,7 @@ class OwnProcesses(HostProcesses):
         super().__init__(view.name)
         self._view, self._identity, self.clock = view, identity, clock
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the function that answers the other processes."""
         return {HostQuestion: lambda question: Deferred.fromCoroutine(self._reply(question))}
 
@@ -91,11 +91,9 @@ class OwnProcesses(HostProcesses):
         return inf if info is None else info.started
 
     async def _ask(self, others: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
-        poll = Poll[str, PeerReply](self.clock)
-        for other in others:
-            poll.ask(other.name, other.call(HostQuestion(topic, argument)))
-        await poll.wait(PATIENCE_S)
-        return {name: a.body for name, a in poll.answers.items() if isinstance(a, HostAnswer)}
+        calls = {other.name: other.call(HostQuestion(topic, argument)) for other in others}
+        replies, _ = await gather_replies(self.clock, calls, PATIENCE_S)
+        return {name: reply.body for name, reply in replies.items()}
 
 
 def _in_order(answers: dict[str, bytes]) -> dict[str, bytes]:

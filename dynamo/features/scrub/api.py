@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchBucket, NoSuchMember, NotReady, PeerFault, Refused
-from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
+from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice
 from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -106,7 +106,6 @@ class ScrubApi:
             reply = await view.replica(name).call(ScrubSlice(cursor, bucket_id))
         except PeerFault as error:
             raise NotReady(str(error)) from None
-        assert isinstance(reply, SliceReply)
         buckets = self.kernel.storage.buckets
         files = [
             _file_json(buckets.by_id[file.bucket_id].name, file, fault)

@@ -23,17 +23,6 @@ class ScrubCursor(msgspec.Struct, frozen=True, array_like=True):
     """The number of the row's chunks that are verified."""
 
 
-class ScrubSlice(PeerRequest, frozen=True, tag=142):
-    """Ask the peer to verify its disk for about a second."""
-
-    lane = SCRUBS
-    since = REDUNDANCY_REPORTS
-
-    cursor: ScrubCursor
-    bucket_id: bytes = b""
-    """Empty for all buckets and all tables."""
-
-
 class SliceReply(PeerReply, frozen=True, tag=142):
     """The reply to `ScrubSlice`."""
 
@@ -51,6 +40,17 @@ class SliceReply(PeerReply, frozen=True, tag=142):
     """The number of corrupt rows that name no file, by table."""
 
     is_refilling: bool
+
+
+class ScrubSlice(PeerRequest[SliceReply], frozen=True, tag=142):
+    """Ask the peer to verify its disk for about a second."""
+
+    lane = SCRUBS
+    since = REDUNDANCY_REPORTS
+
+    cursor: ScrubCursor
+    bucket_id: bytes = b""
+    """Empty for all buckets and all tables."""
 
 
 MESSAGES = (ScrubSlice, SliceReply)

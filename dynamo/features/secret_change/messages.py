@@ -6,13 +6,6 @@ from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 
 
-class SecretsRead(PeerRequest, frozen=True, tag=130):
-    """Ask a member which secrets it has stored, and has in use."""
-
-    lane = RELAYS
-    since = TWIN_TRIES
-
-
 class SecretsReply(PeerReply, frozen=True, tag=130):
     """The reply to `SecretsRead`."""
 
@@ -24,6 +17,13 @@ class SecretsReply(PeerReply, frozen=True, tag=130):
 
     is_configured: bool
     """True if its settings have a secret, and not only its data directory."""
+
+
+class SecretsRead(PeerRequest[SecretsReply], frozen=True, tag=130):
+    """Ask a member which secrets it has stored, and has in use."""
+
+    lane = RELAYS
+    since = TWIN_TRIES
 
 
 MESSAGES = (SecretsRead, SecretsReply)

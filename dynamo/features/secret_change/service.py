@@ -24,9 +24,9 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 from dynamo.log import make_logger
-from dynamo.ops.cluster.survey import ask_members
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import spoken_names
@@ -108,7 +108,7 @@ class SecretChanges:
         """Return the answer of each member outside these hosts, None if it gives none."""
         names, view = self._members(without), self._view
         asked = filter(view.is_healthy, names)
-        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), SecretsReply, ASK_S)
+        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), ASK_S)
         return {name: replies.get(name) for name in names}
 
     def _require_away(self, host: str) -> None:

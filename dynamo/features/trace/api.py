@@ -10,7 +10,7 @@ import msgspec
 
 from dynamo.errors import BadRequest
 from dynamo.features.audit.api import FILE_AND_KEY, read_file
-from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
+from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead
 from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -63,9 +63,7 @@ class TraceApi:
         wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))
         limit = max(REQUESTS_MAX // count_members(view), 1)
         question = TraceRead(wanted, _seconds(given, "past", PAST_S), limit)
-        replies, silent = await ask_all_members(
-            view, self.coordinator.clock, question, TraceReply, PATIENCE_S
-        )
+        replies, silent = await ask_all_members(view, self.coordinator.clock, question, PATIENCE_S)
         found = [each for reply in replies.values() for each in reply.requests]
         found.sort(key=attrgetter("began", "node", "number"))
         return json_answer(_Trace(found, any(reply.is_cut for reply in replies.values()), silent))

@@ -47,7 +47,15 @@ class TraceFilter(msgspec.Struct, frozen=True):
     slower_s: float = 0.0
 
 
-class TraceRead(PeerRequest, frozen=True, tag=121):
+class TraceReply(PeerReply, frozen=True, tag=121):
+    """The reply to `TraceRead`."""
+
+    requests: list[TracedRequest]
+    is_cut: bool
+    """True if there were more. The slowest are sent."""
+
+
+class TraceRead(PeerRequest[TraceReply], frozen=True, tag=121):
     """Ask a member for its running requests, and those that have ended in the last `past_s`."""
 
     lane = RELAYS
@@ -56,14 +64,6 @@ class TraceRead(PeerRequest, frozen=True, tag=121):
     wanted: TraceFilter
     past_s: float
     limit: int
-
-
-class TraceReply(PeerReply, frozen=True, tag=121):
-    """The reply to `TraceRead`."""
-
-    requests: list[TracedRequest]
-    is_cut: bool
-    """True if there were more. The slowest are sent."""
 
 
 MESSAGES = (TraceRead, TraceReply)

@@ -63,7 +63,6 @@ class ClientRetries:
         inquiry = self.replication.inquire(names, peer_messages.Read(*order.record_id, True))
         await inquiry.start(quorum.timeout)
         for reply in inquiry.answers.values():
-            assert isinstance(reply, peer_messages.ReadReply)
             return reply.record
         raise QuorumNotMet("write", 0, quorum.w, str(inquiry.error or f"no answer from {names[0]}"))
 

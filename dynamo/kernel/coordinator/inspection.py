@@ -29,7 +29,6 @@ async def inspect_key(
         call = view.replica(name).call(Inspect(found.bucket_id, raw))
         try:
             reply = await call.addTimeout(min(quorum.timeout, PATIENCE_S), replicas.clock)
-            assert isinstance(reply, InspectReply)
             replies[name] = reply
         except Exception as error:
             replies[name] = error

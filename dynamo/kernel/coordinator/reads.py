@@ -35,7 +35,6 @@ from dynamo.kernel.replica.read_dependencies import BLOCKED_RETRY_S, is_there
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 
 PATIENCE_S = 1.0
@@ -136,7 +135,7 @@ class ReadCoordinator:
         return await read.repeat_while_blocked() if read.is_blocked and quorum.strict else read
 
 
-class QuorumRead(Poll[str, PeerReply]):
+class QuorumRead(Poll[str, peer_messages.ReadReply]):
     """A read in progress: the nodes to ask, and the answers so far.
 
     It ends when the answers of R replicas count, or when that can no longer happen. Without
@@ -372,8 +371,7 @@ class QuorumRead(Poll[str, PeerReply]):
             *self._record_id, self._quorum.strict
         )
 
-    def note_answer(self, name: str, answer: PeerReply) -> None:
-        assert isinstance(answer, peer_messages.ReadReply)
+    def note_answer(self, name: str, answer: peer_messages.ReadReply) -> None:
         if self._begun is not None:
             self._finish_begun()
         self._replication.metrics.operation_ended("read", "ok")
@@ -443,7 +441,6 @@ async def fetch_contents(
             why = str(inquiry.error or "no replica could send the file's bytes")
             raise QuorumNotMet("read", 0, 1, why)
         for name, reply in inquiry.answers.items():
-            assert isinstance(reply, peer_messages.ReadReply)
             names.remove(name)
             record = record.merge(reply.record, latest=quorum.keeps_latest)
     return record.newest() if quorum.keeps_latest else record

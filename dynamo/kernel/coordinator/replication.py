@@ -36,7 +36,7 @@ from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, tell_until_heard
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
 
@@ -71,7 +71,9 @@ class ReplicationContext:
         self.pace = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
         self.fallback_pace = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
 
-    def inquire(self, names: Sequence[str], request: PeerRequest, needed: int = 1) -> Inquiry[Any]:
+    def inquire(
+        self, names: Sequence[str], request: PeerRequest[Reply], needed: int = 1
+    ) -> Inquiry[Reply]:
         """Return a question to these nodes, in this order, of which `needed` have to answer."""
         return Inquiry(lambda name: self.view.replica(name).call(request), names, needed, self.pace)
 
@@ -106,7 +108,7 @@ class RingWrite:
         return Target(fallback, owner)
 
 
-class ReplicaFanOut(Poll[Target, PeerReply]):
+class ReplicaFanOut(Poll[Target, MergeReply]):
     """A record on its way to all replicas.
 
     `answered` fires when each ring has W acknowledgements. It fails at the time-out, or earlier if
@@ -217,8 +219,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         supplied = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
         return supplied.addCallback(lambda known: MergeReply(dict(known)))
 
-    def note_answer(self, name: Target, answer: PeerReply) -> None:
-        assert isinstance(answer, MergeReply)
+    def note_answer(self, name: Target, answer: MergeReply) -> None:
         context, rings = self._merge.record.context, self._counted_by.pop(name)
         if answer.context != context and not _covers(answer.context, context):
             self._refused_as_deleted(name, rings)

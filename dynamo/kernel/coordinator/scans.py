@@ -261,7 +261,6 @@ class NodeScan:
             reply = await asked.addTimeout(self._timeout, self._clock)
         except (DynamoError, TimeoutError):
             raise _NodeUnusable(self.node) from None
-        assert isinstance(reply, peer_messages.ScanReply)
         lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if lacking:
             raise _Awaits(self.node, lacking)

@@ -58,6 +58,5 @@ class StampInquiry:
             raise QuorumNotMet("write", len(answers), self._needed, why)
         stamp, knows_write = 0, False
         for reply in answers.values():
-            assert isinstance(reply, StampReply)
             stamp, knows_write = max(stamp, reply.stamp), knows_write or reply.knows_write
         return StampReply(stamp, knows_write)

@@ -24,7 +24,6 @@ from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Merge, PullAgain, PullAgainReply, Read, ReadReply
 
 SETTLED_MS = 60_000
@@ -106,15 +105,11 @@ class WriteBack:
     ) -> list[str]:
         """Return owners that were not asked yet and have the record. To ask is cheaper than to send
         it, and also works if their disks are full."""
-        view, poll = self.replication.view, Poll[str, PeerReply](self.replication.clock)
+        view, poll = self.replication.view, Poll[str, ReadReply](self.replication.clock)
 
         def found() -> list[str]:
             replies = poll.answers.items()
-            return [
-                n
-                for n, r in replies
-                if isinstance(r, ReadReply) and _has_all(r.record, record, latest)
-            ]
+            return [n for n, r in replies if _has_all(r.record, record, latest)]
 
         for name in owners.all_owners:
             if name not in asked and view.is_healthy(name):

@@ -41,7 +41,6 @@ from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.state.dot_reservations import Disowned, DotReserver
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply
 from dynamo.log import make_logger
 from dynamo.runtime.timeline import waiting_for
@@ -333,7 +332,6 @@ class WriteCoordinator:
         inquiry = self.replication.inquire(names, op)
         await inquiry.start(quorum.timeout)
         for name, reply in inquiry.answers.items():
-            assert isinstance(reply, ReserveReply)
             return name, reply
         error = inquiry.error or refusal
         if isinstance(error, StorageFull | Overloaded):
@@ -389,18 +387,16 @@ class WriteCoordinator:
         """
 
         def has_wanted() -> bool:
-            replies = (r for r in poll.answers.values() if isinstance(r, peer_messages.ReadReply))
-            contexts = (reply.record.context for reply in replies)
+            contexts = (reply.record.context for reply in poll.answers.values())
             return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
 
-        poll = Poll[str, PeerReply](self.replication.clock)
+        poll = Poll[str, peer_messages.ReadReply](self.replication.clock)
         op = peer_messages.Read(*record_id, whole)
         for name in lacked:
             poll.ask(name, self.replication.view.replica(name).call(op))
         await poll.wait(2 * ASK_NEXT_AFTER_S, has_wanted)
         known = EMPTY
         for reply in poll.answers.values():
-            assert isinstance(reply, peer_messages.ReadReply)
             known = known.merge(reply.record, latest=latest)
         return known
 

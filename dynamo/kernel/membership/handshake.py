@@ -29,7 +29,7 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, first_page
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import BucketList, BucketMerge, BucketsReply
+from dynamo.kernel.wire.peer_messages import BucketList, BucketMerge
 from dynamo.log import make_logger
 
 RETRY_S = 0.5
@@ -277,10 +277,6 @@ class Handshakes:
         after, done, theirs = "", False, dict[str, Bucket]()
         while not done:
             reply = await replica.call(BucketList(after))
-            if not isinstance(reply, BucketsReply):
-                raise PeerBroke(
-                    replica.name, "gave an unexpected answer when asked for its buckets and keys"
-                )
             if reply.buckets:
                 if reply.buckets[-1].name <= after:
                     raise PeerBroke(replica.name, "lists the same buckets and keys again and again")

@@ -52,7 +52,7 @@ from dynamo.kernel.wire.chunk_batches import (
 )
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryLease
@@ -179,7 +179,7 @@ class PeerApi:
         said = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
         return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
 
-    def _why_not(self, origin: MessageOrigin | None, kinds: set[type[PeerRequest]]) -> str:
+    def _why_not(self, origin: MessageOrigin | None, kinds: set[type[AnyRequest]]) -> str:
         """Return why the whole batch is refused, or "" if it is accepted."""
         if origin is not None and self._me.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."

@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke
 from dynamo.kernel.wire.error_codec import AGAIN, decode_error
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ErrorReply
 
 OPS_MAX = 256
@@ -50,8 +50,8 @@ GATHER_OPS = 20
 To send it costs both nodes as much as dozens of reads in it."""
 
 Replies = Sequence[PeerReply]
-Send = Callable[[Sequence[PeerRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
-Batch = dict[Deferred[PeerReply], PeerRequest]
+Send = Callable[[Sequence[AnyRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
+Batch = dict[Deferred[PeerReply], AnyRequest]
 """Requests in their order, each under the Deferred that waits for its reply."""
 
 
@@ -81,13 +81,13 @@ class BatchQueue:
     _sent_at: float = 0.0
     """Time when the last batch was sent."""
     _flushing: bool = False
-    _queue: deque[tuple[PeerRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
+    _queue: deque[tuple[AnyRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
     _queued_bytes: int = 0
     _gave_up: int = 0
     """Requests that callers cancelled since the queue was last cleared of them."""
     _under_way: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
-    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Queue one request. The Deferred fires with its reply.
 
         Fails with the error that the peer reported, with a `PeerFault`, or with `Overloaded` if the
@@ -97,7 +97,7 @@ class BatchQueue:
             if not self._gave_up:
                 return fail(Overloaded(f"queue to {self.peer}"))
             self._remove_cancelled()
-        done: Deferred[PeerReply] = Deferred(self._given_up)
+        done: Deferred[Any] = Deferred(self._given_up)
         self._put(op, done)
         if self._flushing:
             return done
@@ -116,7 +116,7 @@ class BatchQueue:
             if not done.called:
                 done.errback(Failure(error))
 
-    def _put(self, op: PeerRequest, done: Deferred[PeerReply]) -> None:
+    def _put(self, op: AnyRequest, done: Deferred[PeerReply]) -> None:
         size = weight(op)
         self._queue.append((op, done, size))
         self._filled.add(self)
@@ -225,19 +225,22 @@ class BatchQueue:
             raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
         if replies[0] == AGAIN:  # Then nothing was done, and trying again could go on for ever.
             raise PeerBroke(self.peer, "answered no request of a batch")
-        for done, reply in zip(batch, replies, strict=True):
+        for (done, op), reply in zip(batch.items(), replies, strict=True):
             if done.called:
                 continue
-            if not isinstance(reply, ErrorReply):
+            if isinstance(reply, op.reply_type):
                 done.callback(reply)
+            elif not isinstance(reply, ErrorReply):
+                mismatch = f"answered {type(op).__name__} with {type(reply).__name__}"
+                done.errback(PeerBroke(self.peer, mismatch))
             elif reply == AGAIN:
-                self._put(batch[done], done)
+                self._put(op, done)
                 if not self._flushing:
                     self._flush_soon()
             else:
                 done.errback(Failure(decode_error(self.peer, reply)))
 
 
-def weight(op: PeerRequest) -> int:
+def weight(op: AnyRequest) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
     return 100 + op.payload_bytes()

@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.wire import control_messages, peer_messages, redundancy_messages
 from dynamo.kernel.wire.batches import BatchDecoder
-from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerMessage, PeerReply, PeerRequest
 
-Substitute = Callable[[Replica, Any], Deferred[PeerReply]]
+Substitute = Callable[[Replica, Any], Deferred[Any]]
 """Gets the reply to a request from a member that does not know it, by sending an older one."""
 
 
@@ -30,7 +30,7 @@ class MessageTable:
     def __init__(
         self,
         *of_features: Sequence[type[PeerMessage]],
-        substitutes: Mapping[type[PeerRequest], Substitute] = {},
+        substitutes: Mapping[type[AnyRequest], Substitute] = {},
     ) -> None:
         lists = (
             peer_messages.MESSAGES,
@@ -42,7 +42,7 @@ class MessageTable:
         self.substitutes = substitutes
         requests = [kind for kind in self.kinds if issubclass(kind, PeerRequest)]
         replies = [kind for kind in self.kinds if issubclass(kind, PeerReply)]
-        self.requests = BatchDecoder[PeerRequest](
+        self.requests = BatchDecoder[AnyRequest](
             [kind for kind in requests if not kind.is_retired],
             [kind for kind in requests if kind.is_retired],
         )

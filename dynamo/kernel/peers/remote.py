@@ -35,7 +35,7 @@ from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.chunk_batches import decode_statuses
-from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import READS, AnyRequest, Lane, PeerReply, PeerRequest, Reply
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
@@ -60,13 +60,13 @@ class RemoteReplica:
         self._queues: dict[Lane, BatchQueue] = {}
         self._chunks: ChunkQueue | None = None
 
-    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         since = op.since
         if since > FORWARDED_WRITES and UNKNOWN < self._protocol.version_of(self.name) < since:
             return self._call_older(op)
         return (self._queues.get(op.lane) or self._add_queue(op.lane)).call(op)
 
-    def _call_older(self, op: PeerRequest) -> Deferred[PeerReply]:
+    def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Do without sending `op`, because the peer would refuse the whole batch for it."""
         substitute = self._client.messages.substitutes.get(type(op))
         if substitute is None:
@@ -127,7 +127,7 @@ class RemoteReplica:
             raise PeerBroke(self.name or self.address, f"answered {code} to a list of members")
         return data
 
-    async def _send_batch(self, ops: Sequence[PeerRequest]) -> Sequence[PeerReply]:
+    async def _send_batch(self, ops: Sequence[AnyRequest]) -> Sequence[PeerReply]:
         """Send a batch and return its replies.
 
         If the peer refuses the batch, send each half by itself. In the end only the operation

@@ -45,7 +45,7 @@ from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
 from dynamo.kernel.storage.records.purge import Shown
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.wire.peer_messages import Inspect, InspectReply, Merge, TreeKeys, TreeKeysReply
+from dynamo.kernel.wire.peer_messages import Inspect, Merge, TreeKeys
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_outcomes, all_results
 
@@ -319,7 +319,7 @@ class Cleanup(Task):
         """
         op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
         told, ends = [], []
-        replies = await all_results(self.context.ask(o, op, TreeKeysReply, "keys") for o in owners)
+        replies = await all_results(self.context.ask(o, op) for o in owners)
         for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
                 if reply.last <= work.after:
@@ -395,7 +395,7 @@ class Cleanup(Task):
         self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
     ) -> bool:
         """Return True if the owner's record contains everything that this one does."""
-        reply = await self.context.ask(owner, Inspect(bucket_id, key), InspectReply, "a record")
+        reply = await self.context.ask(owner, Inspect(bucket_id, key))
         theirs = reply.owned
         merged = theirs.merge(record.strip(), latest=latest)
         return theirs.has_history() and merged.has_same_versions(theirs)

@@ -16,7 +16,7 @@ from dynamo.kernel.replica.transfer import (
     other_members,
     send_missing_chunks,
 )
-from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read, ReadReply
+from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
 
 BLOCKED_ADVICE = (
     "Fix that, and the copying resumes by itself. If a disk can never read the file again, "
@@ -49,7 +49,7 @@ async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace:
 
 async def _has_record(context: RepairContext, owner: str, merge: Merge) -> bool:
     read = Read(merge.bucket_id, merge.key, True, is_background=True)
-    reply = await context.ask(owner, read, ReadReply, "a record")
+    reply = await context.ask(owner, read)
     return reply.record.covers(merge.record, latest=merge.latest)
 
 

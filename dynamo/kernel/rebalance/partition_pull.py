@@ -39,7 +39,7 @@ from dynamo.kernel.replica.chunk_verification import read_each
 from dynamo.kernel.replica.transfer import Pace, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
-from dynamo.kernel.wire.peer_messages import Pull, PullReply, TreeRoots
+from dynamo.kernel.wire.peer_messages import Pull, TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.text.phrases import spoken_size
@@ -382,5 +382,5 @@ class PartitionPuller:
             return
         self.limit_share(peer, share)  # The other chunks need not ask too.
         with suppress(DynamoError):  # The chunks may still come from other members.
-            reply = await self.context.ask(peer, Pull(()), PullReply, "its share")
+            reply = await self.context.ask(peer, Pull(()))
             self.limit_share(peer, reply.share)

@@ -22,7 +22,7 @@ from dynamo.kernel.storage.records.damaged_records import merge_damaged
 from dynamo.kernel.storage.records.record_jobs import Merging
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.wire.peer_messages import Pull, PullReply, Read, ReadReply
+from dynamo.kernel.wire.peer_messages import Pull, Read
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -105,7 +105,7 @@ class PartitionPull(PartitionSync):
 
     async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
         """Merge the peer's records of the first keys. Return how many keys it answered for."""
-        reply = await self.context.ask(self.peer, Pull(tuple(keys)), PullReply, "records")
+        reply = await self.context.ask(self.peer, Pull(tuple(keys)))
         if not 0 < len(reply.records) <= len(keys):
             raise PeerBroke(self.peer, "did not answer with records")
         self.puller.limit_share(self.peer, reply.share)
@@ -165,7 +165,7 @@ class PartitionPull(PartitionSync):
         """Store a record without the chunks that no member has, so that its file stays listed."""
         record_id = merging[:2]
         read = Read(*record_id, True, is_background=True)
-        current = await self.context.ask(self.peer, read, ReadReply, "a record")
+        current = await self.context.ask(self.peer, read)
         if not current.record.chunk_digests().issuperset(lost):
             self.failed += 1  # It was replaced or erasure-coded meanwhile. The next pass copies it.
             return

@@ -8,12 +8,11 @@ import attrs
 
 from dynamo.errors import MissingChunks
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.redundancy.holdings import HoldingsReader
 from dynamo.kernel.redundancy.rules.shards import Location, Scheme
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import is_given_up
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, InspectFiles
 
 ANSWER_S = 10.0
@@ -61,11 +60,9 @@ class Locator:
         self, requests: Mapping[str, InspectFiles], seconds: float = ANSWER_S
     ) -> dict[str, HoldingsReply]:
         """Send each running member its request, and return the replies that arrive in time."""
-        poll = Poll[str, PeerReply](self.repair.clock)
-        for name in filter(self.view.is_healthy, requests):
-            poll.ask(name, self.view.replica(name).call(requests[name]))
-        await poll.wait(seconds)
-        replies = {n: r for n, r in poll.answers.items() if isinstance(r, HoldingsReply)}
+        view = self.view
+        calls = {n: view.replica(n).call(op) for n, op in requests.items() if view.is_healthy(n)}
+        replies, _ = await gather_replies(self.repair.clock, calls, seconds)
         return {n: r for n, r in replies.items() if len(r.holdings) == len(requests[n].files)}
 
     async def find_misplaced(

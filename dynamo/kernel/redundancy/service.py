@@ -14,14 +14,14 @@ from twisted.internet.defer import Deferred
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
 from dynamo.kernel.redundancy.locator import list_members
 from dynamo.kernel.redundancy.rules.survey import Survey
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.health import DiskHealth
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
 
@@ -45,7 +45,7 @@ class Redundancy:
         self.locator = self.inventory.locator
         self._records, self._clock = self.locator.repair.records, self.locator.repair.clock
 
-    def handlers(self) -> dict[type[PeerRequest], Handler]:
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
         return {
             InspectFiles: lambda op: Deferred.fromCoroutine(self.locator.answer(op)),
             ReadRedundancy: lambda op: Deferred.fromCoroutine(self._report(op)),
@@ -92,11 +92,8 @@ class Redundancy:
         return reads if defaults.quorum == "strict" or hosts_up < reads else 1
 
     async def _ask(self, names: Iterable[str], op: ReadRedundancy) -> dict[str, MemberReport]:
-        poll = Poll[str, PeerReply](self._clock)
-        for name in filter(self.view.is_healthy, names):
-            poll.ask(name, self.view.replica(name).call(op))
-        await poll.wait(ANSWER_S)
-        return {n: reply for n, reply in poll.answers.items() if isinstance(reply, MemberReport)}
+        up = filter(self.view.is_healthy, names)
+        return (await ask_members(self.view, self._clock, up, op, ANSWER_S))[0]
 
     async def _report(self, op: ReadRedundancy) -> MemberReport:
         view, inventory, records = self.view, self.inventory, self._records

@@ -43,7 +43,6 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.outcomes import all_results
@@ -339,7 +338,9 @@ class CorruptionRepair(Task):
             tally.hint_holders.update(names)
         return lost
 
-    async def _read(self, name: str, read: peer_messages.Read) -> PeerReply | Exception:
+    async def _read(
+        self, name: str, read: peer_messages.Read
+    ) -> peer_messages.ReadReply | Exception:
         asked = self.view.replica(name).call(read).addTimeout(PATIENCE_S, self.clock)
         try:
             return await asked

@@ -25,7 +25,7 @@ from dynamo.kernel.replica.transfer import Fetch, Pace, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.peer_messages import Merge, Read, ReadReply
+from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
 KEYS = 256
@@ -152,7 +152,6 @@ class IsolatedFiles:
         owners = ring.owners(ring.partition(bucket_id, key), copies)
         for owner in filter(self.view.is_healthy, owners):
             reply = await self.view.replica(owner).call(read)
-            assert isinstance(reply, ReadReply)
             if record.merge(reply.record, latest=latest).is_tombstone():
                 return True
         return False

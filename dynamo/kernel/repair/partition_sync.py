@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import DeferredSemaphore
@@ -23,17 +22,13 @@ from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import (
     Inspect,
-    InspectReply,
     Merge,
     Read,
-    ReadReply,
     TreeKeys,
-    TreeKeysReply,
     TreeLevel,
-    TreeLevelReply,
     TreeRoots,
     TreeRootsReply,
 )
@@ -48,7 +43,6 @@ MENDING_MAX = 8
 SETTLE_S = 1.0
 """Seconds until keys that differed are compared again."""
 
-R = TypeVar("R")
 log = make_logger()
 
 
@@ -98,18 +92,13 @@ class RepairContext:
             if peer != me
         ]
 
-    async def ask(self, peer: str, op: PeerRequest, kind: type[R], what: str) -> R:
-        """Return a member's reply. Raise `PeerBroke` if it is not of this kind, which has
-        `what`."""
-        reply = await self.view.replica(peer).call(op)
-        if not isinstance(reply, kind):
-            raise PeerBroke(peer, f"did not answer with {what}")
-        return reply
+    async def ask(self, peer: str, op: PeerRequest[Reply]) -> Reply:
+        return await self.view.replica(peer).call(op)
 
     async def ask_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:
         """Return a member's root of each partition that `op` names."""
         reply = await self.view.replica(peer).call(op)
-        if not isinstance(reply, TreeRootsReply) or len(reply.roots) != len(op.partitions):
+        if len(reply.roots) != len(op.partitions):
             raise PeerBroke(peer, "did not answer with one root for each partition")
         return reply
 
@@ -176,7 +165,7 @@ class PartitionSync:
         shape, nodes = merkle_index.shape, [0]
         for level in range(shape.depth):
             op = TreeLevel(self.copies, self.partition, level, tuple(nodes))
-            reply = await self.context.ask(self.peer, op, TreeLevelReply, "a level of a tree")
+            reply = await self.context.ask(self.peer, op)
             children = shape.children(level, nodes)
             leaves = merkle_index.leaves(self.copies, self.partition)
             try:
@@ -190,7 +179,7 @@ class PartitionSync:
         assert self._leaves is not None
         leaves = self._leaves[: self.leaves_at_once]
         op = TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
-        reply = await self.context.ask(self.peer, op, TreeKeysReply, "keys")
+        reply = await self.context.ask(self.peer, op)
         records = self.context.records
         mine, my_last = self.context.trees.listing(self.copies, self.partition, leaves, self._after)
         theirs = {
@@ -260,7 +249,7 @@ class PartitionSync:
             return
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
-        reply = await self.context.ask(self.peer, Inspect(bucket_id, key), InspectReply, "a record")
+        reply = await self.context.ask(self.peer, Inspect(bucket_id, key))
         mine, theirs = records.read_owned_and_held(bucket_id, key, whole=False)[0], reply.owned
         if mine.has_same_versions(theirs):
             return
@@ -268,7 +257,7 @@ class PartitionSync:
         # Records without their bytes are enough to see whether the peer has anything new.
         if not mine.merge(theirs, latest=latest).has_same_versions(mine):
             full = await peer.call(Read(bucket_id, key, True, is_background=True))
-            if not isinstance(full, ReadReply) or _is_short(full.record):
+            if _is_short(full.record):
                 raise PeerBroke(self.peer, "did not answer with a whole record")
             pulled = Merge(bucket_id, key, full.record, latest)
             await deliver_record(view, view.replica(view.name), pulled, self.pace)

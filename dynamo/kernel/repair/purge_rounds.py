@@ -16,7 +16,7 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import NotReady, PeerBroke
+from dynamo.errors import NotReady
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.read_dependencies import is_given_up
@@ -85,8 +85,13 @@ class PurgeRounds:
         self,
         names: Sequence[str],
         batch: Sequence[Candidate],
-        check: Callable[[str, str, int, tuple[Candidate, ...]], PeerRequest],
-        purge: Callable[[str, int, tuple[Candidate, ...]], PeerRequest],
+        check: Callable[
+            [str, str, int, tuple[Candidate, ...]],
+            PeerRequest[control_messages.TombstoneCheckReply],
+        ],
+        purge: Callable[
+            [str, int, tuple[Candidate, ...]], PeerRequest[control_messages.TombstoneCheckReply]
+        ],
     ) -> Purged | None:
         """Ask the members `names`. `check` and `purge` are the first and the last question.
 
@@ -133,20 +138,14 @@ class PurgeRounds:
     async def _ask_to_drain(
         self, name: str, ring: str, moment: int
     ) -> control_messages.TombstoneDrainReply:
-        reply = await self.view.replica(name).call(control_messages.TombstoneDrain(ring, moment))
-        if not isinstance(reply, control_messages.TombstoneDrainReply):
-            raise PeerBroke(name, "did not say whether its earlier requests have ended")
-        return reply
+        return await self.view.replica(name).call(control_messages.TombstoneDrain(ring, moment))
 
-    async def _ask_all(self, names: Sequence[str], op: PeerRequest) -> list[tuple[bool, ...]]:
+    async def _ask_all(
+        self, names: Sequence[str], op: PeerRequest[control_messages.TombstoneCheckReply]
+    ) -> list[tuple[bool, ...]]:
         """Return the answers of all members. Raises the first error when all calls have ended."""
         replies = await all_results([self.view.replica(name).call(op) for name in names])
-        answers = []
-        for name, reply in zip(names, replies, strict=True):
-            if not isinstance(reply, control_messages.TombstoneCheckReply):
-                raise PeerBroke(name, "did not answer about tombstones")
-            answers.append(reply.yes)
-        return answers
+        return [reply.yes for reply in replies]
 
 
 def _agreed(places: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:

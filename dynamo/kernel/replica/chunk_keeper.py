@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 
 LOOK_S = 15.0
@@ -54,7 +54,7 @@ class ChunkKeeper:
     def _note_upload(self) -> None:
         self._uploaded_at = self.clock.seconds()
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request that other nodes may send."""
         return {ChunksKeep: lambda op: Deferred.fromCoroutine(self._keep(op))}
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dynamo.errors import Corrupt, MissingChunks, PeerBroke, PeerRefused, StorageFault
+from dynamo.errors import Corrupt, MissingChunks, PeerRefused, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.wire import peer_messages
@@ -28,8 +28,6 @@ async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[byt
             reply = await target.call(peer_messages.ChunksVerify(some))
         except PeerRefused:  # An older release verifies only the chunks that it sends.
             reply = peer_messages.ChunksReply(tuple(await read_each(target, some)))
-        if not isinstance(reply, peer_messages.ChunksReply):
-            raise PeerBroke(target.name, "did not answer with chunks")
         found += reply.digests
     return found
 
@@ -65,8 +63,6 @@ async def confirm_chunks(
     if not unverified:
         return
     reply = await target.call(peer_messages.Read(*record_id, True))
-    if not isinstance(reply, peer_messages.ReadReply):
-        raise PeerBroke(target.name, "did not answer with a record")
     for digest in sorted(reply.record.chunk_digests().intersection(unverified)):
         with await view.transfers.take(LARGE_READ):
             await _send_if_intact(view.replica(view.name), target, digest)

@@ -28,7 +28,7 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.error_codec import AGAIN, encode_error
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
@@ -51,7 +51,7 @@ class LocalReplica:
     """Has the highest stamp that this node has given or seen."""
 
     def __attrs_post_init__(self) -> None:
-        self.handlers: dict[type[PeerRequest], Handler] = {
+        self.handlers: dict[type[AnyRequest], Handler] = {
             peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
             peer_messages.MergeDamaged: self._merge_damaged,
@@ -72,10 +72,10 @@ class LocalReplica:
     def is_batching(self) -> bool:
         return False
 
-    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         return maybeDeferred(self.handlers.get(type(op), _refuse), op)
 
-    def answer(self, ops: Sequence[PeerRequest]) -> Replies:
+    def answer(self, ops: Sequence[AnyRequest]) -> Replies:
         """Answer a peer's batch.
 
         A request that fails gets an `ErrorReply`. All merges of the batch are written in one job,
@@ -116,7 +116,7 @@ class LocalReplica:
         )
         return stored.addCallbacks(merged, merge_each)
 
-    def _answer_each(self, ops: Sequence[PeerRequest]) -> Replies:
+    def _answer_each(self, ops: Sequence[AnyRequest]) -> Replies:
         """Answer the requests one by one. A failure becomes an `ErrorReply`."""
         replies: list[Any] = []
         waiting: dict[int, Deferred[PeerReply]] = {}
@@ -300,7 +300,7 @@ def _when_complete(
     return done
 
 
-def _refuse(op: PeerRequest) -> PeerReply:
+def _refuse(op: AnyRequest) -> PeerReply:
     """Stand in for a handler that the node has not added yet."""
     raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
 

@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 GRAVES_MAX = 1024
 """Keys in one request."""
@@ -57,7 +57,7 @@ class TombstoneResponder:
     reaped: int = 0
     """Tombstones deleted from this disk."""
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             control_messages.TombstoneCheck: self._check_tombstones,

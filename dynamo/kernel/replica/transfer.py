@@ -21,7 +21,7 @@ from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
 from dynamo.kernel.replica.read_dependencies import is_given_up
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import all_results
@@ -51,7 +51,7 @@ class Pace(Protocol):
 
 
 def tell_until_heard(
-    target: Replica, op: PeerRequest, clock: IReactorTime, tries: int = TELL_TRIES
+    target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = TELL_TRIES
 ) -> None:
     """Send a request whose answer nobody needs. Repeat it while the target is out of reach."""
 
@@ -121,7 +121,6 @@ async def send_missing_chunks(
     for at in range(0, len(digests), ASK_MAX):
         some = tuple(digests[at : at + ASK_MAX])
         reply = await target.call(peer_messages.ChunksMissing(some, upload))
-        assert isinstance(reply, peer_messages.ChunksReply)
         lacking.extend(dict.fromkeys(reply.digests))  # Equal pieces of a file are the same chunk.
         await all_results(send() for _ in range(1 if pace is None else SENT_AT_ONCE))
         if lacking:
@@ -144,7 +143,6 @@ async def deliver_record(
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
     reply = await with_chunks(view, target, lambda: target.call(merge), pace, source)
-    assert isinstance(reply, peer_messages.MergeReply)
     return reply.context
 
 

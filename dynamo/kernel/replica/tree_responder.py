@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 PARTITIONS_MAX = 1024
 NODES_MAX = 256
@@ -56,7 +56,7 @@ class TreeResponder:
     exchanges: ExchangeHistory
     earlier_writes: EarlierWrites
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             peer_messages.TreeRoots: self._roots_when_final,

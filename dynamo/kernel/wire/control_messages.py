@@ -14,38 +14,6 @@ from dynamo.kernel.wire.message import VOTES, Lane, PeerReply, PeerRequest
 TOMBSTONES = Lane(1)
 
 
-class LayoutRead(PeerRequest, frozen=True, tag=40):
-    """Ask which layout the peer uses."""
-
-    lane = VOTES
-
-
-class LayoutPrepare(PeerRequest, frozen=True, tag=41):
-    """Ask for a promise to refuse lower ballots for the layout `version`."""
-
-    lane = VOTES
-
-    version: int
-    ballot: Ballot
-
-
-class LayoutAccept(PeerRequest, frozen=True, tag=42):
-    """Ask the peer to accept `value`, unless it has promised a higher ballot."""
-
-    lane = VOTES
-
-    ballot: Ballot
-    value: Layout
-
-
-class LayoutLearn(PeerRequest, frozen=True, tag=43):
-    """Tell the peer a layout that was decided."""
-
-    lane = VOTES
-
-    layout: Layout
-
-
 class LayoutReply(PeerReply, frozen=True, tag=40):
     """The reply to each of the layout requests."""
 
@@ -61,6 +29,38 @@ class LayoutReply(PeerReply, frozen=True, tag=40):
 
     forgot: bool = False
     """True if the peer may have promised more and lost that with its disk."""
+
+
+class LayoutRead(PeerRequest[LayoutReply], frozen=True, tag=40):
+    """Ask which layout the peer uses."""
+
+    lane = VOTES
+
+
+class LayoutPrepare(PeerRequest[LayoutReply], frozen=True, tag=41):
+    """Ask for a promise to refuse lower ballots for the layout `version`."""
+
+    lane = VOTES
+
+    version: int
+    ballot: Ballot
+
+
+class LayoutAccept(PeerRequest[LayoutReply], frozen=True, tag=42):
+    """Ask the peer to accept `value`, unless it has promised a higher ballot."""
+
+    lane = VOTES
+
+    ballot: Ballot
+    value: Layout
+
+
+class LayoutLearn(PeerRequest[LayoutReply], frozen=True, tag=43):
+    """Tell the peer a layout that was decided."""
+
+    lane = VOTES
+
+    layout: Layout
 
 
 def vote(layout: Layout, promise: AcceptorState, yes: bool, forgot: bool) -> LayoutReply:
@@ -81,7 +81,14 @@ PurgeCandidate = tuple[bytes, bytes, int]
 """Bucket id, key and fingerprint (`dynamo.kernel.merkle`) of a tombstone."""
 
 
-class TombstoneCheck(PeerRequest, frozen=True, tag=30):
+class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
+    """The reply to `TombstoneCheck`, `TombstoneFence` and `TombstonePurge`."""
+
+    yes: tuple[bool, ...]
+    """Answers for the keys, in order."""
+
+
+class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
     """Ask for each key if the peer holds exactly this tombstone, or nothing.
 
     The peer also starts to watch these keys, for round `number` of `sender`.
@@ -97,7 +104,20 @@ class TombstoneCheck(PeerRequest, frozen=True, tag=30):
     graves: tuple[PurgeCandidate, ...]
 
 
-class TombstoneDrain(PeerRequest, frozen=True, tag=31):
+class TombstoneDrainReply(PeerReply, frozen=True, tag=31):
+    """The reply to `TombstoneDrain`."""
+
+    ended: bool
+    """True if all work has ended that began before the moment in question."""
+
+    mark: int
+    """The present moment."""
+
+    fence: MessageOrigin
+    """Requests that the peer sends from now on are not below this fence."""
+
+
+class TombstoneDrain(PeerRequest[TombstoneDrainReply], frozen=True, tag=31):
     """Ask if all work has ended that began before the peer's moment `mark`. 0 stands for now."""
 
     lane = TOMBSTONES
@@ -106,7 +126,7 @@ class TombstoneDrain(PeerRequest, frozen=True, tag=31):
     mark: int
 
 
-class TombstoneFence(PeerRequest, frozen=True, tag=32):
+class TombstoneFence(PeerRequest[TombstoneCheckReply], frozen=True, tag=32):
     """Tell the peer to refuse requests below these fences, and ask if each key is untouched.
 
     A key is untouched if nothing happened to it since the `TombstoneCheck` of the same round.
@@ -121,7 +141,7 @@ class TombstoneFence(PeerRequest, frozen=True, tag=32):
     fences: tuple[MessageOrigin, ...]
 
 
-class TombstonePurge(PeerRequest, frozen=True, tag=33):
+class TombstonePurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=33):
     """Tell the peer to delete these tombstones, because every member holds them or nothing."""
 
     lane = TOMBSTONES
@@ -129,26 +149,6 @@ class TombstonePurge(PeerRequest, frozen=True, tag=33):
     sender: str
     number: int
     graves: tuple[PurgeCandidate, ...]
-
-
-class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
-    """The reply to `TombstoneCheck`, `TombstoneFence` and `TombstonePurge`."""
-
-    yes: tuple[bool, ...]
-    """Answers for the keys, in order."""
-
-
-class TombstoneDrainReply(PeerReply, frozen=True, tag=31):
-    """The reply to `TombstoneDrain`."""
-
-    ended: bool
-    """True if all work has ended that began before the moment in question."""
-
-    mark: int
-    """The present moment."""
-
-    fence: MessageOrigin
-    """Requests that the peer sends from now on are not below this fence."""
 
 
 MESSAGES = (

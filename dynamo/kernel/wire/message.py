@@ -6,7 +6,7 @@ encoding. Tags and the order of fields must never change. docs/PROTOCOL.md lists
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Any, ClassVar, Generic, TypeVar, get_args
 
 import attrs
 import msgspec
@@ -44,8 +44,22 @@ class PeerMessage(msgspec.Struct, frozen=True, array_like=True):
         return 0
 
 
-class PeerRequest(PeerMessage, frozen=True):
-    """A request to another node. Each subclass sets `lane`, and of the rest what differs."""
+class PeerReply(PeerMessage, frozen=True):
+    """The reply to a `PeerRequest`."""
+
+
+Reply = TypeVar("Reply", bound=PeerReply)
+_Reply_co = TypeVar("_Reply_co", bound=PeerReply, covariant=True)
+
+
+class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
+    """A request to another member. Its type argument is the type of its reply.
+
+    Each subclass sets `lane`, and overrides the other class variables where they differ.
+    """
+
+    reply_type: ClassVar[Any] = PeerReply
+    """The type argument. The transport rejects any other reply, so callers need not check."""
 
     lane: ClassVar[Lane]
 
@@ -65,10 +79,14 @@ class PeerRequest(PeerMessage, frozen=True):
     is_idempotent: ClassVar[bool] = True
     """False if it must not be sent again after a lost connection. It then needs its own lane."""
 
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        for base in vars(cls).get("__orig_bases__", ()):
+            (cls.reply_type,) = get_args(base)
+
     def has_client(self) -> bool:
         """Return True if a client waits for this very request."""
         return self.is_foreground
 
 
-class PeerReply(PeerMessage, frozen=True):
-    """The reply to a `PeerRequest`."""
+AnyRequest = PeerRequest[PeerReply]

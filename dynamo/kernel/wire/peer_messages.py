@@ -25,7 +25,19 @@ TREES = Lane(1)
 PULLS = Lane(2)
 
 
-class Read(PeerRequest, frozen=True, tag=1):
+class ReadReply(PeerReply, frozen=True, tag=1):
+    """The reply to `Read`."""
+
+    record: Record
+    awaiting: tuple[str, ...] = ()
+    """Members that may hold writes which the peer missed. The answer counts only together with
+    theirs."""
+
+    def payload_bytes(self) -> int:
+        return size_of(self.record)
+
+
+class Read(PeerRequest[ReadReply], frozen=True, tag=1):
     """Ask for the record of a key, with owned and hinted copies merged."""
 
     lane = READS
@@ -54,7 +66,16 @@ class Read(PeerRequest, frozen=True, tag=1):
         return not self.is_background
 
 
-class ChunkListRead(PeerRequest, frozen=True, tag=110):
+class ChunkListReply(PeerReply, frozen=True, tag=110):
+    """The reply to `ChunkListRead`. It may have more chunks than were asked for."""
+
+    chunks: ChunkList
+
+    def payload_bytes(self) -> int:
+        return 40 * len(self.chunks.digests)
+
+
+class ChunkListRead(PeerRequest[ChunkListReply], frozen=True, tag=110):
     """Ask for the chunks in which a version has its bytes from `start` up to `stop`.
 
     It fails with `MissingChunks` if the peer does not have the version.
@@ -73,7 +94,14 @@ class ChunkListRead(PeerRequest, frozen=True, tag=110):
     stop: int
 
 
-class Merge(PeerRequest, frozen=True, tag=2):
+class MergeReply(PeerReply, frozen=True, tag=2):
+    """The reply to `Merge`, sent when the merge is on disk."""
+
+    context: dict[str, int]
+    """The causal context of the merged record."""
+
+
+class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
     """Merge `record` into the peer's copy."""
 
     lane = WRITES
@@ -98,7 +126,7 @@ class Merge(PeerRequest, frozen=True, tag=2):
         return len(self.key) + size_of(self.record)
 
 
-class MergeDamaged(PeerRequest, frozen=True, tag=150):
+class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
     """Merge `record` into the peer's copy although no member has the chunks `lost`."""
 
     lane = WRITES
@@ -115,7 +143,13 @@ class MergeDamaged(PeerRequest, frozen=True, tag=150):
         return len(self.key) + size_of(self.record) + 40 * len(self.lost)
 
 
-class PullAgain(PeerRequest, frozen=True, tag=143):
+class PullAgainReply(PeerReply, frozen=True, tag=143):
+    """The reply to `PullAgain`."""
+
+    is_promised: bool
+
+
+class PullAgain(PeerRequest[PullAgainReply], frozen=True, tag=143):
     """Ask a future owner to repeat its transfer before it reports that it is ready for `layout`."""
 
     lane = READS
@@ -124,7 +158,22 @@ class PullAgain(PeerRequest, frozen=True, tag=143):
     layout: int
 
 
-class Reserve(PeerRequest, frozen=True, tag=3):
+class ReserveReply(PeerReply, frozen=True, tag=3):
+    """The reserved dot, and what the new version has to respect."""
+
+    actor: str
+    counter: int
+    stamp: int
+    """The new version's stamp must be higher than this one."""
+
+    record: Record
+    """The owner's record of the key, without the versions that the write replaces."""
+
+    def payload_bytes(self) -> int:
+        return size_of(self.record)
+
+
+class Reserve(PeerRequest[ReserveReply], frozen=True, tag=3):
     """Ask an owner to reserve a dot for a write that the sender publishes.
 
     This changes no record. So it does no harm if the request is handled late or twice.
@@ -145,7 +194,20 @@ class Reserve(PeerRequest, frozen=True, tag=3):
     latest: bool = False
 
 
-class StampRead(PeerRequest, frozen=True, tag=17):
+class StampReply(PeerReply, frozen=True, tag=17):
+    """The reply to `StampRead`."""
+
+    stamp: int
+    """The highest stamp, 0 if there is no version."""
+
+    knows_write: bool = False
+    """True if another try of the write is stored here, or was replaced."""
+
+    others: tuple[tuple[int, bool], ...] = ()
+    """The answers for further keys, which only earlier releases send."""
+
+
+class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
     """Ask for the highest stamp of a key.
 
     In buckets that keep the latest version, a new write must have a higher one.
@@ -164,7 +226,27 @@ class StampRead(PeerRequest, frozen=True, tag=17):
     """Further keys, which only earlier releases send. They ask again for those without answer."""
 
 
-class Scan(PeerRequest, frozen=True, tag=4):
+class ScanReply(PeerReply, frozen=True, tag=4):
+    """The reply to `Scan`."""
+
+    entries: tuple[tuple[bytes, Record], ...]
+    """Keys, and their records without content."""
+
+    done: bool
+    """True if there are no more keys."""
+
+    awaiting: tuple[str, ...] = ()
+    """Same meaning as in `ReadReply`."""
+
+    corrupt: tuple[bytes, ...] = ()
+    """The keys whose record is corrupt on the peer. Their entries are empty."""
+
+    gaps: tuple[tuple[int, int], ...] = ()
+    """The index of an entry, and the length of a prefix of its key, in order. The peer has left out
+    the further keys with this prefix, if there are any."""
+
+
+class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     """Ask for the keys of a bucket in byte order."""
 
     lane = SCANS
@@ -201,7 +283,18 @@ class Scan(PeerRequest, frozen=True, tag=4):
     """True if that listing shows old versions and delete markers too."""
 
 
-class BucketRead(PeerRequest, frozen=True, tag=5):
+class BucketsReply(PeerReply, frozen=True, tag=5):
+    """The reply to `BucketRead`, `BucketMerge`, `BucketList` and `BucketForward`."""
+
+    buckets: tuple[Bucket, ...]
+    done: bool = True
+    """True if there are no more buckets."""
+
+    stamp: int = 0
+    """In the reply to `BucketRead`, the highest stamp that the member has given or seen."""
+
+
+class BucketRead(PeerRequest[BucketsReply], frozen=True, tag=5):
     """Ask for the state of a bucket name."""
 
     lane = READS
@@ -209,7 +302,7 @@ class BucketRead(PeerRequest, frozen=True, tag=5):
     name: str
 
 
-class BucketMerge(PeerRequest, frozen=True, tag=6):
+class BucketMerge(PeerRequest[BucketsReply], frozen=True, tag=6):
     """Merge these bucket states into the peer's. The reply has the peer's resulting states."""
 
     lane = WRITES
@@ -217,7 +310,7 @@ class BucketMerge(PeerRequest, frozen=True, tag=6):
     buckets: tuple[Bucket, ...]
 
 
-class BucketList(PeerRequest, frozen=True, tag=7):
+class BucketList(PeerRequest[BucketsReply], frozen=True, tag=7):
     """Ask for all bucket states, including deleted ones, after the name `after`."""
 
     lane = READS
@@ -225,7 +318,16 @@ class BucketList(PeerRequest, frozen=True, tag=7):
     after: str = ""
 
 
-class BucketClaim(PeerRequest, frozen=True, tag=8):
+class BucketClaimReply(PeerReply, frozen=True, tag=6):
+    """The reply to `BucketClaim`."""
+
+    coordinator: str
+    bucket: Bucket
+    new: bool
+    """True if the request may create the bucket."""
+
+
+class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
     """Ask if `request` may create this generation of a bucket. This does not create anything.
 
     The answer is no if another request asked first, or if the bucket has this generation already.
@@ -239,14 +341,28 @@ class BucketClaim(PeerRequest, frozen=True, tag=8):
     request: str
 
 
-class BucketSizes(PeerRequest, frozen=True, tag=19):
+class BucketSizesReply(PeerReply, frozen=True, tag=19):
+    """The reply to `BucketSizes`."""
+
+    sizes: tuple[tuple[bytes, int, int], ...]
+    """Bucket id, number of files and bytes of each bucket of which the peer owns something."""
+
+    complete: bool
+    """False if the peer knows that it has missed writes."""
+
+    hidden: tuple[tuple[bytes, int, bool], ...] = ()
+    """For buckets with versioning: the id, how many of the files in `sizes` are old versions or
+    delete markers, and whether that number is exact."""
+
+
+class BucketSizes(PeerRequest[BucketSizesReply], frozen=True, tag=19):
     """Ask how much the peer owns of each bucket."""
 
     lane = READS
     since = RESERVED_DOTS
 
 
-class BucketForward(PeerRequest, frozen=True, tag=16):
+class BucketForward(PeerRequest[BucketsReply], frozen=True, tag=16):
     """Ask the peer to forward a bucket state to the member `to`, which the sender cannot reach."""
 
     lane = RELAYS
@@ -256,7 +372,13 @@ class BucketForward(PeerRequest, frozen=True, tag=16):
     bucket: Bucket
 
 
-class ChunksMissing(PeerRequest, frozen=True, tag=9):
+class ChunksReply(PeerReply, frozen=True, tag=7):
+    """Digests of the requested chunks that the peer does not have."""
+
+    digests: tuple[bytes, ...]
+
+
+class ChunksMissing(PeerRequest[ChunksReply], frozen=True, tag=9):
     """Ask which of these chunks are not on the peer's disk."""
 
     lane = CHUNK_LISTS
@@ -267,7 +389,7 @@ class ChunksMissing(PeerRequest, frozen=True, tag=9):
     only says that this upload goes on."""
 
 
-class ChunksVerify(PeerRequest, frozen=True, tag=20):
+class ChunksVerify(PeerRequest[ChunksReply], frozen=True, tag=20):
     """Ask the peer to read these chunks, and to tell which of them it does not have intact."""
 
     lane = VERIFICATIONS
@@ -276,7 +398,7 @@ class ChunksVerify(PeerRequest, frozen=True, tag=20):
     digests: tuple[bytes, ...]
 
 
-class ChunksDiscard(PeerRequest, frozen=True, tag=10):
+class ChunksDiscard(PeerRequest[ChunksReply], frozen=True, tag=10):
     """Tell the peer to free the chunks of a failed upload, except those that records refer to."""
 
     lane = WRITES
@@ -286,7 +408,7 @@ class ChunksDiscard(PeerRequest, frozen=True, tag=10):
     """Name of the upload (`dynamo.kernel.storage.records.chunk_uses`)."""
 
 
-class ChunksKeep(PeerRequest, frozen=True, tag=18):
+class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """Ask the peer to keep chunks for a download, even if no record refers to them any more.
 
     This replaces the last request of the same `reader`.
@@ -301,7 +423,23 @@ class ChunksKeep(PeerRequest, frozen=True, tag=18):
     """Time after which the chunks may be freed."""
 
 
-class Inspect(PeerRequest, frozen=True, tag=11):
+class InspectReply(PeerReply, frozen=True, tag=8):
+    """The reply to `Inspect`."""
+
+    owned: Record
+    """The peer's copy as an owner."""
+
+    held: Record
+    """The peer's copy as a fallback."""
+
+    hint_for: tuple[str, ...]
+    """Owners for which the peer keeps a hint of this key."""
+
+    exchanged: float | None = None
+    """Time when the partition was last compared with another owner, in seconds since the epoch."""
+
+
+class Inspect(PeerRequest[InspectReply], frozen=True, tag=11):
     """Ask for the owned copy and the hinted copy of a key, each by itself and without content."""
 
     lane = READS
@@ -310,7 +448,18 @@ class Inspect(PeerRequest, frozen=True, tag=11):
     key: bytes
 
 
-class TreeRoots(PeerRequest, frozen=True, tag=12):
+class TreeRootsReply(PeerReply, frozen=True, tag=9):
+    """The reply to `TreeRoots`."""
+
+    roots: tuple[bytes, ...]
+    """The peer's root of each partition, b"" if it is not known yet."""
+
+    incomplete: tuple[int, ...] = ()
+    """The partitions that the peer cannot recover, because its disk is full. The sender has to pull
+    them from every other owner too."""
+
+
+class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
     """Compare the Merkle trees of partitions, for buckets with a certain number of copies."""
 
     lane = TREES
@@ -342,7 +491,14 @@ class TreeRoots(PeerRequest, frozen=True, tag=12):
     """True if the sender is a new owner that heeds `TreeRootsReply.incomplete`."""
 
 
-class TreeLevel(PeerRequest, frozen=True, tag=13):
+class TreeLevelReply(PeerReply, frozen=True, tag=10):
+    """The reply to `TreeLevel`."""
+
+    hashes: bytes
+    """Eight bytes for each child, in order."""
+
+
+class TreeLevel(PeerRequest[TreeLevelReply], frozen=True, tag=13):
     """Ask for the hashes of the children of these nodes. The root has level 0."""
 
     lane = TREES
@@ -353,175 +509,6 @@ class TreeLevel(PeerRequest, frozen=True, tag=13):
     nodes: tuple[int, ...]
 
 
-class TreeKeys(PeerRequest, frozen=True, tag=14):
-    """Ask for the keys in these leaves, in order, after the position `after`."""
-
-    lane = TREES
-
-    copies: int
-    partition: int
-    leaves: tuple[int, ...]
-    after: bytes = b""
-
-
-class Pull(PeerRequest, frozen=True, tag=15):
-    """Ask for the complete records of these keys, of which each is a bucket id and a key."""
-
-    lane = PULLS
-
-    keys: tuple[tuple[bytes, bytes], ...]
-
-
-class ReadReply(PeerReply, frozen=True, tag=1):
-    """The reply to `Read`."""
-
-    record: Record
-    awaiting: tuple[str, ...] = ()
-    """Members that may hold writes which the peer missed. The answer counts only together with
-    theirs."""
-
-    def payload_bytes(self) -> int:
-        return size_of(self.record)
-
-
-class MergeReply(PeerReply, frozen=True, tag=2):
-    """The reply to `Merge`, sent when the merge is on disk."""
-
-    context: dict[str, int]
-    """The causal context of the merged record."""
-
-
-class ReserveReply(PeerReply, frozen=True, tag=3):
-    """The reserved dot, and what the new version has to respect."""
-
-    actor: str
-    counter: int
-    stamp: int
-    """The new version's stamp must be higher than this one."""
-
-    record: Record
-    """The owner's record of the key, without the versions that the write replaces."""
-
-    def payload_bytes(self) -> int:
-        return size_of(self.record)
-
-
-class StampReply(PeerReply, frozen=True, tag=17):
-    """The reply to `StampRead`."""
-
-    stamp: int
-    """The highest stamp, 0 if there is no version."""
-
-    knows_write: bool = False
-    """True if another try of the write is stored here, or was replaced."""
-
-    others: tuple[tuple[int, bool], ...] = ()
-    """The answers for further keys, which only earlier releases send."""
-
-
-class ScanReply(PeerReply, frozen=True, tag=4):
-    """The reply to `Scan`."""
-
-    entries: tuple[tuple[bytes, Record], ...]
-    """Keys, and their records without content."""
-
-    done: bool
-    """True if there are no more keys."""
-
-    awaiting: tuple[str, ...] = ()
-    """Same meaning as in `ReadReply`."""
-
-    corrupt: tuple[bytes, ...] = ()
-    """The keys whose record is corrupt on the peer. Their entries are empty."""
-
-    gaps: tuple[tuple[int, int], ...] = ()
-    """The index of an entry, and the length of a prefix of its key, in order. The peer has left out
-    the further keys with this prefix, if there are any."""
-
-
-class BucketsReply(PeerReply, frozen=True, tag=5):
-    """The reply to `BucketRead`, `BucketMerge`, `BucketList` and `BucketForward`."""
-
-    buckets: tuple[Bucket, ...]
-    done: bool = True
-    """True if there are no more buckets."""
-
-    stamp: int = 0
-    """In the reply to `BucketRead`, the highest stamp that the member has given or seen."""
-
-
-class BucketClaimReply(PeerReply, frozen=True, tag=6):
-    """The reply to `BucketClaim`."""
-
-    coordinator: str
-    bucket: Bucket
-    new: bool
-    """True if the request may create the bucket."""
-
-
-class BucketSizesReply(PeerReply, frozen=True, tag=19):
-    """The reply to `BucketSizes`."""
-
-    sizes: tuple[tuple[bytes, int, int], ...]
-    """Bucket id, number of files and bytes of each bucket of which the peer owns something."""
-
-    complete: bool
-    """False if the peer knows that it has missed writes."""
-
-    hidden: tuple[tuple[bytes, int, bool], ...] = ()
-    """For buckets with versioning: the id, how many of the files in `sizes` are old versions or
-    delete markers, and whether that number is exact."""
-
-
-class ChunksReply(PeerReply, frozen=True, tag=7):
-    """Digests of the requested chunks that the peer does not have."""
-
-    digests: tuple[bytes, ...]
-
-
-class ChunkListReply(PeerReply, frozen=True, tag=110):
-    """The reply to `ChunkListRead`. It may have more chunks than were asked for."""
-
-    chunks: ChunkList
-
-    def payload_bytes(self) -> int:
-        return 40 * len(self.chunks.digests)
-
-
-class InspectReply(PeerReply, frozen=True, tag=8):
-    """The reply to `Inspect`."""
-
-    owned: Record
-    """The peer's copy as an owner."""
-
-    held: Record
-    """The peer's copy as a fallback."""
-
-    hint_for: tuple[str, ...]
-    """Owners for which the peer keeps a hint of this key."""
-
-    exchanged: float | None = None
-    """Time when the partition was last compared with another owner, in seconds since the epoch."""
-
-
-class TreeRootsReply(PeerReply, frozen=True, tag=9):
-    """The reply to `TreeRoots`."""
-
-    roots: tuple[bytes, ...]
-    """The peer's root of each partition, b"" if it is not known yet."""
-
-    incomplete: tuple[int, ...] = ()
-    """The partitions that the peer cannot recover, because its disk is full. The sender has to pull
-    them from every other owner too."""
-
-
-class TreeLevelReply(PeerReply, frozen=True, tag=10):
-    """The reply to `TreeLevel`."""
-
-    hashes: bytes
-    """Eight bytes for each child, in order."""
-
-
 class TreeKeysReply(PeerReply, frozen=True, tag=11):
     """The reply to `TreeKeys`."""
 
@@ -530,6 +517,17 @@ class TreeKeysReply(PeerReply, frozen=True, tag=11):
 
     last: bytes = b""
     """Position up to which the list is complete, b"" if there is nothing more."""
+
+
+class TreeKeys(PeerRequest[TreeKeysReply], frozen=True, tag=14):
+    """Ask for the keys in these leaves, in order, after the position `after`."""
+
+    lane = TREES
+
+    copies: int
+    partition: int
+    leaves: tuple[int, ...]
+    after: bytes = b""
 
 
 class PullReply(PeerReply, frozen=True, tag=12):
@@ -546,10 +544,12 @@ class PullReply(PeerReply, frozen=True, tag=12):
     pauses accordingly."""
 
 
-class PullAgainReply(PeerReply, frozen=True, tag=143):
-    """The reply to `PullAgain`."""
+class Pull(PeerRequest[PullReply], frozen=True, tag=15):
+    """Ask for the complete records of these keys, of which each is a bucket id and a key."""
 
-    is_promised: bool
+    lane = PULLS
+
+    keys: tuple[tuple[bytes, bytes], ...]
 
 
 class ErrorReply(PeerReply, frozen=True, tag=99):

@@ -76,7 +76,14 @@ class LostFiles(msgspec.Struct, frozen=True, array_like=True):
     examples: tuple[bytes, ...]
 
 
-class InspectFiles(PeerRequest, frozen=True, tag=140):
+class HoldingsReply(PeerReply, frozen=True, tag=140):
+    """The reply to `InspectFiles`."""
+
+    boot: str
+    holdings: tuple[Holding, ...]
+
+
+class InspectFiles(PeerRequest[HoldingsReply], frozen=True, tag=140):
     """Ask which shards of these files the peer stores."""
 
     lane = INSPECTIONS
@@ -88,23 +95,6 @@ class InspectFiles(PeerRequest, frozen=True, tag=140):
 
     def payload_bytes(self) -> int:
         return sum(len(file.key) for file in self.files)
-
-
-class ReadRedundancy(PeerRequest, frozen=True, tag=141):
-    """Ask for the peer's report."""
-
-    lane = REPORTS
-    since = REDUNDANCY_REPORTS
-
-    is_outdated: bool = False
-    """True if its inventory has not met exactly the members that run now."""
-
-
-class HoldingsReply(PeerReply, frozen=True, tag=140):
-    """The reply to `InspectFiles`."""
-
-    boot: str
-    holdings: tuple[Holding, ...]
 
 
 class MemberReport(PeerReply, frozen=True, tag=141):
@@ -134,6 +124,16 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     lost: tuple[LostFiles, ...] = ()
     inspected_digest: bytes = b""
     """Replaces `inspected` unless the request `is_outdated`, so that a survey stays linear."""
+
+
+class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
+    """Ask for the peer's report."""
+
+    lane = REPORTS
+    since = REDUNDANCY_REPORTS
+
+    is_outdated: bool = False
+    """True if its inventory has not met exactly the members that run now."""
 
 
 MESSAGES = (InspectFiles, ReadRedundancy, HoldingsReply, MemberReport)

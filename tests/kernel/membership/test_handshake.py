@@ -10,7 +10,7 @@ from typing import Any
 import attrs
 import msgspec
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import PeerBroke, PeerUnreachable
@@ -88,7 +88,9 @@ class Scripted:
     def call(self, op: Any) -> Deferred[Any]:
         self.called.append(op)
         if self.answer is not None:
-            return succeed(self.answer(op))
+            reply = self.answer(op)
+            is_valid = isinstance(reply, op.reply_type)
+            return succeed(reply) if is_valid else fail(PeerBroke(self.name, "sent another reply"))
         if isinstance(op, peer_messages.BucketMerge):
             return self.buckets.merge(op.buckets).addCallback(
                 lambda held: peer_messages.BucketsReply(tuple(held))

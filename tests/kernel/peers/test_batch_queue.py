@@ -13,13 +13,14 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
 from dynamo.kernel.assembly.background import BackgroundTasks
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import batch_queue as lane_module
 from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
 from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
-from dynamo.kernel.wire.peer_messages import BucketRead, ErrorReply, Merge, MergeReply
+from dynamo.kernel.wire.peer_messages import BucketRead, BucketsReply, ErrorReply, Merge, MergeReply
 
 
 class Peer:
@@ -74,7 +75,7 @@ class Peer:
 
 def reply(op: PeerRequest) -> PeerReply:
     assert isinstance(op, BucketRead)
-    return MergeReply({op.name: 1})
+    return BucketsReply((Bucket(op.name),))
 
 
 def test_operations_that_wait_together_share_one_request() -> None:
@@ -94,7 +95,7 @@ def test_operations_that_wait_together_share_one_request() -> None:
     peer.turn()
     assert peer.sizes() == [3, 4]
     peer.answer(1)
-    assert peer.heard == {name: MergeReply({name: 1}) for name in "abcdefg"}
+    assert peer.heard == {name: BucketsReply((Bucket(name),)) for name in "abcdefg"}
     assert not peer.queue.is_batching
     assert peer.clock.getDelayedCalls() == []
 
@@ -318,7 +319,7 @@ def test_cancelled_operations_make_room_in_a_full_queue(monkeypatch: pytest.Monk
     peer.answer(0)
     peer.turn()
     peer.answer(1)
-    assert peer.heard["new"] == MergeReply({"new": 1})
+    assert peer.heard["new"] == BucketsReply((Bucket("new"),))
 
 
 def test_an_error_reply_fails_only_its_own_operation() -> None:
@@ -326,9 +327,9 @@ def test_an_error_reply_fails_only_its_own_operation() -> None:
     for name in "ab":
         peer.ask(name)
     peer.turn()
-    peer.answer(0, [error_codec.encode_error(StorageFull()), MergeReply({})])
+    peer.answer(0, [error_codec.encode_error(StorageFull()), BucketsReply(())])
     assert isinstance(peer.heard["a"], StorageFull)
-    assert peer.heard["b"] == MergeReply({})
+    assert peer.heard["b"] == BucketsReply(())
 
 
 @pytest.mark.parametrize("replies", [[], [MergeReply({})] * 3])
@@ -344,7 +345,7 @@ def test_a_wrong_number_of_replies_fails_the_whole_batch(replies: list[PeerReply
     assert isinstance(peer.heard["b"], PeerBroke)
     peer.turn()
     peer.answer(1)
-    assert peer.heard["c"] == MergeReply({"c": 1})
+    assert peer.heard["c"] == BucketsReply((Bucket("c"),))
     peer.ask("d")
     peer.turn()
     peer.ask("e")
@@ -363,7 +364,7 @@ def test_a_failed_request_fails_only_the_operations_in_it() -> None:
     assert all(isinstance(peer.heard[name], PeerUnreachable) for name in "ab")
     peer.turn()
     peer.answer(1)
-    assert peer.heard["c"] == MergeReply({"c": 1})
+    assert peer.heard["c"] == BucketsReply((Bucket("c"),))
 
 
 def test_a_cancelled_operation_that_still_waits_is_not_sent() -> None:
@@ -382,7 +383,7 @@ def test_a_cancelled_operation_that_still_waits_is_not_sent() -> None:
     assert peer.sizes() == [2]
     for name in ("early", "under way", "late"):
         assert isinstance(peer.heard[name], CancelledError)
-    assert peer.heard["other"] == MergeReply({"other": 1})
+    assert peer.heard["other"] == BucketsReply((Bucket("other"),))
 
 
 def test_a_request_is_cancelled_when_all_its_operations_are() -> None:
@@ -468,3 +469,14 @@ def test_a_quiet_node_sends_a_request_at_once_if_the_last_one_had_no_company() -
     peer.answer(2)
     peer.ask("e")
     assert peer.sizes() == [1, 1, 2]
+
+
+def test_a_reply_of_the_wrong_type_fails_only_its_request() -> None:
+    peer = Peer()
+    peer.ask("a")
+    peer.ask("b")
+    peer.turn()
+    peer.answer(0, [MergeReply({}), BucketsReply(())])
+    assert isinstance(peer.heard["a"], PeerBroke)
+    assert "answered BucketRead with MergeReply" in str(peer.heard["a"])
+    assert peer.heard["b"] == BucketsReply(())

@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.storage.state.store_format import FORMATS
-from dynamo.kernel.wire.message import PeerMessage, PeerRequest
+from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
 from dynamo.node.messages import PEER_MESSAGES
 from tests.support.formats import describe_formats, encoded_structs
@@ -100,3 +100,7 @@ def test_a_tag_that_is_used_twice_fails_at_once() -> None:
 
     with pytest.raises(TypeError, match="Read and Peek both have the tag 1"):
         MessageTable([Peek])
+
+
+def test_each_request_declares_its_reply_type() -> None:
+    assert [kind.__name__ for kind in REQUESTS if kind.reply_type is PeerReply] == []

@@ -20,7 +20,7 @@ from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.quorum.poll import Inquiry
 from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
-from dynamo.kernel.wire.peer_messages import ChunkListRead, ChunkListReply, Read, ReadReply
+from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
 
 NAMES_MAX = 64 * 1024
 """Names of chunks that are remembered. They take about 8 MB."""
@@ -85,10 +85,7 @@ async def fetch_chunk_list(
 
 async def _ask(replica: Replica, op: ChunkListRead) -> ChunkList:
     try:
-        reply = await replica.call(op)
+        return (await replica.call(op)).chunks
     except PeerRefused:  # An older release sends only whole records.
         reply = await replica.call(Read(op.bucket_id, op.key, True))
-        assert isinstance(reply, ReadReply)
         return chunks_in(reply.record, op.version)
-    assert isinstance(reply, ChunkListReply)
-    return reply.chunks

@@ -32,7 +32,7 @@ from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkSpan, ChunkSpans
 from dynamo.kernel.quorum.poll import Inquiry
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
-from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
+from dynamo.kernel.wire.peer_messages import ChunksKeep
 from dynamo.runtime.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
 
 KEEP_S = 300.0
@@ -102,7 +102,6 @@ class ChunkLease:
     def _answered(self, reply: Any) -> None:
         self._silent -= 1
         if not isinstance(reply, Failure):
-            assert isinstance(reply, ChunksReply)
             self._lacking &= set(reply.digests)
         if not (self._lacking and self._silent) and not self._told.called:
             self._told.callback(None)

@@ -111,7 +111,6 @@ class BucketBallots:
                 continue
             except DynamoError:
                 continue
-            assert isinstance(reply, BucketClaimReply)
             return node if reply.new else None
         return self.view.name if self.grant(op).new else None
 

@@ -20,7 +20,6 @@ from random import Random
 
 import attrs
 import msgspec
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -57,8 +56,9 @@ from dynamo.kernel.model.bucket import (
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.formats.entries import CONTESTED, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
+from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, BucketForward
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
@@ -99,7 +99,7 @@ class BucketCoordinator:
         self.consensus = BucketConsensus(self.register, self.rng)
         self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
         """Return the functions that answer peers, for
         `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {BucketClaim: self.ballots.grant, BucketForward: self.register.pass_on}

@@ -28,7 +28,6 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import (
     BucketForward,
     BucketList,
@@ -51,7 +50,7 @@ READ_S = 2.0
 FIRST_TRY_S = 0.5
 """Seconds that a member may take to store a new state. The time doubles with each further try."""
 
-_Poll = Poll[str, PeerReply]
+_Poll = Poll[str, BucketsReply]
 
 
 @attrs.define(eq=False)
@@ -96,7 +95,6 @@ class BucketRegister:
             answered = quorums.shortfall({me, *poll.answers})
             raise _too_few("look-up", name, answered, poll.missing_answers())
         for reply in poll.answers.values():
-            assert isinstance(reply, BucketsReply)
             self.stamps.observe(reply.stamp)
         states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
@@ -114,11 +112,10 @@ class BucketRegister:
         """
         states, poll, quorums = dict[str, Bucket](), _Poll(self.clock), self._quorums()
 
-        async def read(node: str) -> PeerReply:
+        async def read(node: str) -> BucketsReply:
             after = ""
             while True:
                 reply = await self.view.replica(node).call(BucketList(after))
-                assert isinstance(reply, BucketsReply)
                 for state in reply.buckets:
                     states[state.name] = state.merge(states.get(state.name, state))
                 if reply.done or quorums.is_met({*poll.answers}):
@@ -166,7 +163,7 @@ class BucketRegister:
         await self._leave_behind(poll)
         return held
 
-    def pass_on(self, op: BucketForward) -> Deferred[PeerReply]:
+    def pass_on(self, op: BucketForward) -> Deferred[BucketsReply]:
         """Tell a member a bucket's state, for another node that cannot reach the member."""
 
         def late(result: Any, seconds: float) -> Any:
@@ -249,7 +246,7 @@ class BucketRegister:
         # If the client leaves, the reminders are cancelled, and that is no error.
         await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
 
-    async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> PeerReply:
+    async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> BucketsReply:
         """Tell one member a state, until the member has it on disk, refuses it, or is down.
 
         Nothing is sent from `until` on, in seconds of the clock. Every second try goes through
@@ -279,7 +276,7 @@ class BucketRegister:
             m.name for m in self.view.members() if m.liveness in HERE and m.name != self.view.name
         ]
 
-    def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[PeerReply]:
+    def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[BucketsReply]:
         """Send a state to a member once, directly or through another member."""
         others = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
         others = [n for n in others if self.view.is_healthy(n)]
@@ -310,9 +307,8 @@ def _too_few(what: str, name: str, answered: tuple[int, int], why: str) -> Quoru
     return QuorumNotMet(f"{what} of {describe_name(name)}", *answered, why)
 
 
-def _state(name: str, reply: PeerReply) -> Bucket:
+def _state(name: str, reply: BucketsReply) -> Bucket:
     """Return a member's state of a bucket, from its reply."""
-    assert isinstance(reply, BucketsReply)
     return next((state for state in reply.buckets if state.name == name), Bucket(name))
 
 

@@ -19,8 +19,8 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import has_versions
-from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply
+from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.wire.peer_messages import BucketSizes
 
 PATIENCE_S = 0.5
 """Seconds that a member has to answer."""
@@ -108,14 +108,10 @@ class BucketTotals:
 
     async def _ask_all(self) -> None:
         """Ask all members that seem to be up, and wait for their answers for a moment."""
-        poll = Poll[str, object](self.clock)
-        for member in self.view.ring.members:
-            if self.view.is_healthy(member.name):
-                call = self.view.replica(member.name).call(BucketSizes())
-                poll.ask(member.name, call.addTimeout(PATIENCE_S, self.clock))
-        await poll.wait(PATIENCE_S)
+        view = self.view
+        names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
+        answers, _ = await ask_members(view, self.clock, names, BucketSizes(), PATIENCE_S)
         # A write into a bucket with a limit asks for one bucket. There may be thousands of others.
-        answers = {n: a for n, a in poll.answers.items() if isinstance(a, BucketSizesReply)}
         self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}
         self._hidden = {n: {row[0]: row[1:] for row in a.hidden} for n, a in answers.items()}
         self._are_complete = all(answer.complete for answer in answers.values())

@@ -29,7 +29,7 @@ from dynamo.kernel.wire.control_messages import (
     LayoutPrepare,
     LayoutReply,
 )
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerRequest
 
 ANSWER_S = 1.5
 """Seconds that an acceptor may take to answer."""
@@ -78,7 +78,7 @@ class Proposer:
             return asked.newer
         return chosen if mine.decided else None
 
-    def ask_within_limit(self, name: str, op: PeerRequest) -> Deferred[PeerReply]:
+    def ask_within_limit(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
         """Send one request to a member. It fails if there is no answer within `ANSWER_S`
         seconds."""
         return self.view.replica(name).call(op).addTimeout(ANSWER_S, self.clock)
@@ -115,9 +115,7 @@ class BallotRound:
         for name, error in poll.errors.items():
             self.faults[name] = str(error) if isinstance(error, DynamoError) else "no answer"
 
-    def _take(self, reply: PeerReply, name: str, is_prepare: bool) -> None:
-        if not isinstance(reply, LayoutReply):
-            return
+    def _take(self, reply: LayoutReply, name: str, is_prepare: bool) -> None:
         if reply.layout.order > (self.newer or self._base).order:
             if not reply.layout.members:
                 self.faults[name] = "belongs to another cluster, which was founded separately"

@@ -52,7 +52,7 @@ from dynamo.kernel.wire.control_messages import (
     LayoutReply,
     vote,
 )
-from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Run
 
@@ -220,7 +220,7 @@ class LayoutService:
 
     # Messages and news from other members.
 
-    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each message about layouts, for `LocalReplica.handlers`."""
         return {
             LayoutRead: lambda op: LayoutReply(self.layout),
@@ -262,8 +262,7 @@ class LayoutService:
         """Ask a peer for its layout, and take it over if it is later. Raises the errors of the
         request."""
         reply = await replica.call(LayoutRead())
-        if isinstance(reply, LayoutReply):
-            await self.adopt(reply.layout)
+        await self.adopt(reply.layout)
 
     async def adopt(self, layout: Layout) -> None:
         """Use a decided layout from now on, if it is later than the present one.

@@ -1,0 +1,41 @@
+"""Sends requests to several members at once, and gathers their replies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.wire.message import PeerRequest, Reply
+
+T = TypeVar("T")
+
+
+async def gather_replies(
+    clock: IReactorTime, calls: Mapping[str, Deferred[T]], seconds: float
+) -> tuple[dict[str, T], dict[str, BaseException]]:
+    """Return the replies and the errors that arrive within `seconds`, by member.
+
+    A member that stays silent is in neither.
+    """
+    poll = Poll[str, T](clock)
+    for name, call in calls.items():
+        poll.ask(name, call)
+    await poll.wait(seconds)
+    return dict(poll.answers), dict(poll.errors)
+
+
+async def ask_members(
+    view: ClusterView,
+    clock: IReactorTime,
+    names: Iterable[str],
+    request: PeerRequest[Reply],
+    seconds: float,
+) -> tuple[dict[str, Reply], dict[str, BaseException]]:
+    """Send the same request to these members, and return what `gather_replies` does."""
+    calls = {name: view.replica(name).call(request) for name in names}
+    return await gather_replies(clock, calls, seconds)
