@@ -27,6 +27,7 @@ from ssl import SSLCertVerificationError, SSLEOFError, SSLError, SSLZeroReturnEr
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
+from dynamo.bounds import backoff
 from dynamo.client.failure import NOT_DONE, STATUSES, TRY_LATER, Failure
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.node_list import NodeList, short
@@ -145,7 +146,7 @@ class _Tries:
 
     def wait(self, number: int, at_least: float = 0.0) -> bool:
         """Wait before the next try. Return False if that would take too long."""
-        seconds = max(WAIT_S * 2 ** (number - 1), at_least)
+        seconds = max(backoff(number - 1, WAIT_S), at_least)
         if self._waited + seconds > WAITS_S_MAX:
             return False
         self._waited += seconds

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from dynamo.bounds import BoundedMap
+
 CHARS_MAX = 4_000_000
 """Length of all texts in one cache. What is made of them may take ten times as much memory."""
 
@@ -23,21 +25,13 @@ class TextCache(Generic[T]):
 
     def __init__(self, make: Callable[..., T]) -> None:
         self._make = make
-        self._made: dict[tuple[str, ...], T] = {}
-        """The results by text, the oldest first."""
-        self.chars = 0
-        """Length of all texts."""
+        self.results = BoundedMap[tuple[str, ...], T](CHARS_MAX, lambda texts, _: _length(texts))
 
     def __call__(self, *texts: str) -> T:
         """Return what `make` returns for these texts."""
-        found = self._made.get(texts)
+        found = self.results.get(texts)
         if found is None:
-            found = self._made[texts] = self._make(*texts)
-            self.chars += _length(texts)
-            while self.chars > CHARS_MAX:
-                oldest = next(iter(self._made))
-                del self._made[oldest]
-                self.chars -= _length(oldest)
+            found = self.results[texts] = self._make(*texts)
         return found
 
 

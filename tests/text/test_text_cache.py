@@ -25,7 +25,7 @@ def test_a_text_is_read_once_as_long_as_it_is_remembered() -> None:
     cache("c" * 1000)
     assert [cache("a"), cache("c" * 1000)] == [1, 1000]
     assert read == ["a", "b", "c", "a"]
-    assert cache.chars < 3000
+    assert cache.results.weight < 3000
 
 
 @pytest.mark.parametrize(

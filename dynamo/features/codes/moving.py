@@ -14,6 +14,7 @@ from itertools import islice
 
 import attrs
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.codes.asking import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
 from dynamo.features.codes.building import Build, Builder
@@ -66,7 +67,7 @@ class FragmentMoving(Walker):
     loss_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
     """Called when a chunk on this disk turns out to be damaged or missing."""
 
-    _lost: dict[bytes, None] = attrs.field(factory=dict, init=False)
+    _lost: BoundedMap[bytes, None] = attrs.field(factory=lambda: BoundedMap(LOST_MAX), init=False)
     """The chunks that this node has found damaged or missing, and that nobody else has."""
 
     def __attrs_post_init__(self) -> None:
@@ -80,8 +81,6 @@ class FragmentMoving(Walker):
 
     def chunk_lost(self, digest: bytes) -> None:
         if self.walks and digest not in self._lost:
-            if len(self._lost) >= LOST_MAX:
-                del self._lost[next(iter(self._lost))]
             self._lost[digest] = None
             for watcher in self.loss_watchers:
                 watcher()

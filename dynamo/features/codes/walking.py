@@ -16,6 +16,7 @@ from math import inf
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.bounds import backoff
 from dynamo.features.codes.asking import CHUNKS_AT_ONCE, Asker, Verdict
 from dynamo.features.codes.plans import Plans
 from dynamo.features.codes.rules.placement import CodePlan
@@ -296,7 +297,7 @@ class Walker(Task):
         else:
             self.troubles[item] = failures + 1, verdict
             most_s = LOST_S if verdict.word == "lost" else RETRY_MAX_S
-            wait_s = min(RETRY_S * 2 ** min(failures, 10), most_s)
+            wait_s = backoff(failures, RETRY_S, most_s)
             self.agenda.add(item, self.clock.seconds() + wait_s)
 
 

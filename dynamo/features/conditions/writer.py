@@ -15,6 +15,7 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
+from dynamo.bounds import backoff
 from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
 from dynamo.features.conditions.key_locks import KeyLocks
 from dynamo.features.conditions.rounds import Round, RoundLost
@@ -180,7 +181,7 @@ class ConditionalWriter:
             finally:
                 in_flight.leave(since)
             losses += 1
-            longest = min(PAUSE_S[0] * 2 ** (losses + 1), PAUSE_S[1])
+            longest = backoff(losses + 1, *PAUSE_S)
             await deferLater(replicas.clock, replicas.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
         raise NotReady("Too many clients write this file at the same time. Try again.")
 

@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from dynamo.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.interfaces import (
@@ -202,11 +203,11 @@ class DeliveryWorker:
     # Reading.
 
     async def _follow(self) -> None:
-        position, pause_s = "", RETRY_S
+        position, retries = "", 0
         while not self._is_stopped:
             try:
                 position = await (self._read(position) if position else self._load())
-                pause_s = RETRY_S
+                retries = 0
             except PositionExpired:
                 position = self._begin_anew()
             except Exception as error:
@@ -215,8 +216,8 @@ class DeliveryWorker:
                 why = f"The changes cannot be read. {self._explain(error)}"
                 self._unreadable = (self._unreadable[0] or self._wall_ms(), why)
                 self._unread_ms = self._unread_ms or self._unreadable[0]
-                await deferLater(self._clock, pause_s)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                await deferLater(self._clock, backoff(retries, RETRY_S, PAUSE_MAX_S))
+                retries += 1
 
     async def _load(self) -> str:
         """Take up the stored progress, and return its position."""

@@ -32,7 +32,7 @@ from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask, WantedFile
 from dynamo.features.mirrors.stored_state import StoredState
 from dynamo.features.mirrors.sync_to_cluster import ClusterSync, GreetingOutdated
-from dynamo.features.mirrors.sync_to_s3 import Labels, S3Sync
+from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, Labels, S3Sync
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -160,7 +160,7 @@ class Replicator:
     _uploader: Uploader = attrs.field(
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
     )
-    _labels: Labels = attrs.field(factory=dict)
+    _labels: Labels = attrs.field(factory=lambda: Labels(LABELS_MAX))
     _capabilities: Capabilities | None = None
     _recheck_at: float = 0.0
     _looking: DeferredLock = attrs.field(factory=DeferredLock)

@@ -8,6 +8,7 @@ from hashlib import blake2b
 import attrs
 import msgspec
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import Refused
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
@@ -44,7 +45,9 @@ class Mirrors:
     http: HttpClients
     keep_s: float
     remotes: Remotes = attrs.field(init=False)
-    _replicators: dict[tuple[bytes, str, Remote], Replicator] = attrs.field(factory=dict)
+    _replicators: BoundedMap[tuple[bytes, str, Remote], Replicator] = attrs.field(
+        factory=lambda: BoundedMap(REPLICATORS_MAX)
+    )
 
     def __attrs_post_init__(self) -> None:
         self.remotes = Remotes(self.coordinator.buckets, self.encryption.sealing)
@@ -103,8 +106,6 @@ class Mirrors:
         keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
         name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
         if name not in self._replicators:
-            if len(self._replicators) >= REPLICATORS_MAX:
-                del self._replicators[next(iter(self._replicators))]
             target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
             destination = remote.url, mirror.bucket, mirror.prefix
             stored = StoredState(self.coordinator, bucket.name, destination)

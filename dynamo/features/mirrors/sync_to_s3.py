@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import attrs
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
@@ -78,7 +79,7 @@ _MD5 = re.compile("[0-9a-f]{32}")
 _FLAWED = "flawed"
 """Stands for the label of a copy that a repair replaces."""
 
-Labels = dict[tuple[str, str], tuple[str, str]]
+Labels = BoundedMap[tuple[str, str], tuple[str, str]]
 """The labels and the senders of copies, by the key and the id that they have in the other store."""
 
 Outcome = tuple[Mismatch | None, bool]
@@ -370,8 +371,6 @@ class S3Sync:
 
     def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
-            if len(self.labels) >= LABELS_MAX:
-                del self.labels[next(iter(self.labels))]
             self.labels[key, version_id] = label
 
     async def _match_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:

@@ -7,7 +7,6 @@ they have its format and go to its file, terminal or syslog.
 from __future__ import annotations
 
 import json
-from collections import OrderedDict
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any
@@ -15,6 +14,7 @@ from typing import Any
 import attrs
 from twisted.logger import LogLevel
 
+from dynamo.bounds import BoundedMap
 from dynamo.ops.events.repeats import without_measures
 
 REPEATED_S = 30.0
@@ -44,7 +44,7 @@ class LogRelay:
     def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
         self._publish, self._wall_clock = publish, wall_clock
         self._unfinished: dict[int, bytes] = {}
-        self._told: OrderedDict[str, tuple[int, float]] = OrderedDict()
+        self._told = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
         """For the latest messages, the process that has logged each, and when."""
         self.least = LogLevel.debug
         """The lowest level that is passed on."""
@@ -97,7 +97,4 @@ class LogRelay:
         if first != index and abs(now - at) < REPEATED_S:
             return True
         self._told[message] = index, now
-        self._told.move_to_end(message)
-        if len(self._told) > REMEMBERED_MAX:
-            self._told.popitem(last=False)
         return False

@@ -25,6 +25,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from dynamo.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
 from dynamo.kernel.background.admission import AdmissionControl, RateMeter, guaranteed_share
@@ -425,4 +426,4 @@ class Runner:
                 failure=failure,
                 task=run.task.name,
             )
-        self._later(run, min(run.task.idle_s * 2 ** min(run.faults, 6), PAUSE_MAX_S))
+        self._later(run, backoff(min(run.faults, 6), run.task.idle_s, PAUSE_MAX_S))

@@ -28,6 +28,7 @@ import attrs
 from twisted.internet.defer import CancelledError, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, StorageFault
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.quorum_options import Defaults
@@ -106,7 +107,7 @@ class CorruptionRepair(Task):
     """The value of `repaired` at that time."""
 
     _bad_records: dict[RecordId, None] = attrs.field(factory=dict)
-    _given_up: dict[RecordId, float] = attrs.field(factory=dict)
+    _given_up: BoundedMap[RecordId, float] = attrs.field(factory=lambda: BoundedMap(WAITING_MAX))
     """The records that no owner has, and when the owners may be asked again."""
 
     _mutual_since: dict[RecordId, float] = attrs.field(factory=dict)
@@ -305,8 +306,6 @@ class CorruptionRepair(Task):
     async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
         """Let clients overwrite the record, and do not ask its owners again for a while."""
         await self._rows.leave_to_clients(bucket_id, key)
-        if len(self._given_up) >= WAITING_MAX:
-            self._given_up.pop(next(iter(self._given_up)))
         self._given_up[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
 
     async def _ask(

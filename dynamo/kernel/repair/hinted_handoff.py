@@ -25,6 +25,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Tell, hints_delivered
@@ -76,14 +77,6 @@ class _SentInPart(Exception):
     """Says that a member has got a piece of a large file, and that there is more of it."""
 
 
-def _note_progress(
-    progress: dict[bytes, tuple[Context, int]], row: bytes, context: Context, done: int
-) -> None:
-    if len(progress) >= PARTIAL_MAX:
-        progress.pop(next(iter(progress)))
-    progress[row] = (context, done)
-
-
 @attrs.define(eq=False)
 class HintedHandoff(Task):
     """The background task that delivers the hints which this node holds."""
@@ -119,11 +112,15 @@ class HintedHandoff(Task):
     _lacking: dict[bytes, float] = attrs.field(factory=dict)
     """By the row of a hint, the time since which chunks of its record are missing."""
 
-    _sent: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
+    _sent: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
+        factory=lambda: BoundedMap(PARTIAL_MAX)
+    )
     """For the hints of large files that were sent in part, the context of the record, and how many
     of its chunks the target has."""
 
-    _confirmed: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
+    _confirmed: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
+        factory=lambda: BoundedMap(PARTIAL_MAX)
+    )
     """The same for the chunks that the target has verified, after it has got the record."""
 
     def undeliverable(self) -> dict[str, int]:
@@ -294,7 +291,7 @@ class HintedHandoff(Task):
             pace=self,
         )
         if done < len(chunks):
-            _note_progress(self._sent, row, record.context, done)
+            self._sent[row] = record.context, done
             raise _SentInPart
 
     async def _confirm_piece(
@@ -312,7 +309,7 @@ class HintedHandoff(Task):
         done = done if context == record.context else 0
         await confirm_chunks(self.view, replica, record_id, chunks[done : done + CONFIRMED_AT_ONCE])
         if done + CONFIRMED_AT_ONCE < len(chunks):
-            _note_progress(self._confirmed, row, record.context, done + CONFIRMED_AT_ONCE)
+            self._confirmed[row] = record.context, done + CONFIRMED_AT_ONCE
             raise _SentInPart
 
     async def _send_to_target(

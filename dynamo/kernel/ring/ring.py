@@ -22,6 +22,7 @@ from math import isfinite
 
 import msgspec
 
+from dynamo.bounds import BoundedMap
 from dynamo.kernel.hosts import PROCESSES_MAX, by_host, divide_partitions, host_of
 from dynamo.kernel.ring.disk_shares import divide_by_size, weigh_hosts
 from dynamo.kernel.ring.placement import place_partitions
@@ -104,8 +105,9 @@ class Ring:
         """For each host its members, and the index of the member for each partition."""
         self._owners = [self._members_for(p, hosts) for p, hosts in enumerate(self._placed.owners)]
         self._held = Counter(chain.from_iterable(self._owners))
-        self._rankings: dict[int, tuple[str, ...]] = {}
-        self._rankings_max = max(1, _CACHED_NAMES_MAX // max(1, len(self.hosts)))
+        self._rankings = BoundedMap[int, tuple[str, ...]](
+            max(1, _CACHED_NAMES_MAX // max(1, len(self.hosts)))
+        )
 
     def __repr__(self) -> str:
         size = f"{len(self.members)} members, {self.partitions} x {self.copies}"
@@ -127,11 +129,9 @@ class Ring:
         The owners come first. Fallbacks follow, those in zones with the fewest copies first. Raises
         `IndexError` if there is no such partition.
         """
-        ranking = self._rankings.get(partition)
+        ranking = self._rankings.touch(partition)
         if ranking is None:
             ranking = self._owners[partition] + self._fallbacks(partition)
-            while len(self._rankings) >= self._rankings_max:
-                del self._rankings[next(iter(self._rankings))]
             self._rankings[partition] = ranking
         return ranking
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from dynamo.bounds import BoundedMap
 from dynamo.kernel.events import TOGETHER_S, NoticeReport
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.events.event_log import KEPT
@@ -15,13 +16,11 @@ class Repeats:
     """Recognizes a notice that another process of the same host has just reported."""
 
     def __init__(self) -> None:
-        self._told: dict[tuple[str, str], tuple[float, set[str]]] = {}
+        self._told = BoundedMap[tuple[str, str], tuple[float, set[str]]](KEPT)
         """By host and gist, the time of the first report, and the processes that made one."""
 
     def is_repeat(self, reporter: str, report: NoticeReport) -> bool:
         """Note a report of a member. Return True if people know of it already."""
-        if len(self._told) > KEPT:
-            del self._told[next(iter(self._told))]
         key = host_of(reporter), without_measures(report.text)
         at, reporters = self._told.get(key, (report.at, {reporter}))
         # A bucket may be made again through another process, and that is news.

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from dynamo.bounds import backoff
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.client.session import Session
@@ -56,7 +57,7 @@ class ClusterLink:
 
     def pause(self, tries: int) -> None:
         """Wait after so many tries have failed."""
-        self.timing.sleep(PAUSE_S * 2 ** (tries - 1))
+        self.timing.sleep(backoff(tries - 1, PAUSE_S))
 
     def read_catalog(self) -> Catalog:
         """Return all of the cluster but its files."""

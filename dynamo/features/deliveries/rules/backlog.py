@@ -21,6 +21,7 @@ from math import inf
 import attrs
 import msgspec
 
+from dynamo.bounds import backoff
 from dynamo.features.feed.rules.changes import Change
 
 FAILURES_FREE = 2
@@ -294,8 +295,8 @@ class Backlog:
     def _count_failure(self, lane: _Lane, now: float, pause_max_s: float) -> None:
         lane.failures += 1
         if lane.failures > FAILURES_FREE:
-            pause = PAUSE_MIN_S * 2 ** min(lane.failures - FAILURES_FREE - 1, 10)
-            lane.not_before = now + min(pause, pause_max_s)
+            retries = min(lane.failures - FAILURES_FREE - 1, 10)
+            lane.not_before = now + backoff(retries, PAUSE_MIN_S, pause_max_s)
 
     def _end_try(self, file: _File) -> None:
         file.is_sending = file.has_changed = False

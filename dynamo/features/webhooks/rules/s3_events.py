@@ -8,7 +8,6 @@ fields are empty, or have the unspecified address where parsers demand one.
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -17,6 +16,7 @@ from urllib.parse import quote_plus
 
 import msgspec
 
+from dynamo.bounds import BoundedMap
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.webhooks.rules.notification import (
     COPY,
@@ -54,13 +54,11 @@ class SentUploads:
     """
 
     def __init__(self) -> None:
-        self._hashes: OrderedDict[int, None] = OrderedDict()
+        self._hashes = BoundedMap[int, None](UPLOADS_MAX)
 
     def add(self, bucket: str, change: Change) -> None:
         """Remember the upload of a stored file."""
         self._hashes[_hash_upload(bucket, change)] = None
-        if len(self._hashes) > UPLOADS_MAX:
-            self._hashes.popitem(last=False)
 
     def has(self, bucket: str, change: Change) -> bool:
         """Return True if the upload of a stored file is remembered."""

@@ -13,6 +13,7 @@ from operator import itemgetter
 
 from twisted.internet.defer import Deferred
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.interfaces import Replica
@@ -33,17 +34,17 @@ class ChunkLists:
     """
 
     def __init__(self) -> None:
-        self._pages: dict[tuple[RecordId, str, bytes], list[tuple[int, int, ChunkList]]] = {}
+        self._pages = BoundedMap[tuple[RecordId, str, bytes], list[tuple[int, int, ChunkList]]](
+            NAMES_MAX, lambda _, pages: PAGE_CHUNKS * len(pages)
+        )
         """The pages of each version in order, each with its first byte and the one behind it."""
-        self._count = 0
 
     def get(self, record_id: RecordId, version: Version, start: int, stop: int) -> ChunkList | None:
         """Return a page that has the bytes from `start` up to `stop`, if one is known."""
         name = record_id, version.id, version.write
-        pages = self._pages.pop(name, None)
+        pages = self._pages.touch(name)
         if pages is None:
             return None
-        self._pages[name] = pages
         first, behind, page = pages[bisect_right(pages, start, key=itemgetter(0)) - 1]
         return page if first <= start and min(stop, version.size) <= behind else None
 
@@ -52,15 +53,13 @@ class ChunkLists:
         count = len(page.digests)
         if count > PAGE_CHUNKS:
             return
-        pages = self._pages.setdefault((record_id, version.id, version.write), [])
+        name = record_id, version.id, version.write
+        pages = self._pages.get(name, [])
         at = bisect_right(pages, page.offset, key=itemgetter(0))
         if at and pages[at - 1][0] == page.offset:
             return
         behind = page.offset + (sum(page.sizes) or count * version.chunk_size)
-        pages.insert(at, (page.offset, behind, page))
-        self._count += PAGE_CHUNKS
-        while self._count > NAMES_MAX:
-            self._count -= PAGE_CHUNKS * len(self._pages.pop(next(iter(self._pages))))
+        self._pages[name] = [*pages[:at], (page.offset, behind, page), *pages[at:]]
 
 
 async def fetch_chunk_list(

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
+from dynamo.bounds import BoundedMap
 from dynamo.kernel.model.formats.parts import Part
 
 PARTS_MAX = 50_000
@@ -33,21 +34,13 @@ class PartsCache:
     """Lists of parts by the digests of their chunks. The least recently used one goes first."""
 
     def __init__(self) -> None:
-        self._lists: dict[bytes, PartsIndex] = {}
-        self._count = 0
+        self._lists = BoundedMap[bytes, PartsIndex](PARTS_MAX, lambda _, index: len(index.parts))
 
     def get(self, digest: bytes) -> PartsIndex | None:
         """Return a list, if it is known."""
-        index = self._lists.pop(digest, None)
-        if index is not None:
-            self._lists[digest] = index
-        return index
+        return self._lists.touch(digest)
 
     def add(self, digest: bytes, parts: list[Part]) -> PartsIndex:
         """Remember a list, and return it."""
-        if digest not in self._lists:
-            self._count += len(parts)
         index = self._lists[digest] = PartsIndex(parts)
-        while self._count > PARTS_MAX:
-            self._count -= len(self._lists.pop(next(iter(self._lists))).parts)
         return index

@@ -20,6 +20,7 @@ from collections.abc import Iterable
 
 import attrs
 
+from dynamo.bounds import backoff
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice
 from dynamo.kernel.gossip.swim.introductions import Introductions
@@ -138,7 +139,7 @@ class Joiner:
         # While another node holds this node's name, ask often, to notice soon when that node has
         # gone. To ask the first member of the own host costs nothing.
         if not self._refutation.contested and is_first(local.me.name):
-            self._wait = min(2 * self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
+            self._wait = backoff(1, self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
 
     def exchanged(self, remote: State, asked: str | None) -> None:
         """Take over the full state of a peer. `asked` is the address that answered with it, or

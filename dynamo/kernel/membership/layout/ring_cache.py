@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from dynamo.bounds import BoundedMap
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.runtime.worker_threads import Run
@@ -25,7 +26,7 @@ class RingCache:
 
     def __init__(self, empty_ring: Ring, in_thread: Run) -> None:
         self._empty_ring, self._in_thread = empty_ring, in_thread
-        self._built: dict[tuple[RingMember, ...], Ring] = {}
+        self._built = BoundedMap[tuple[RingMember, ...], Ring](KEPT)
 
     async def prepare(self, layout: Layout) -> None:
         """Build the rings of a layout, so that `get` returns them at once."""
@@ -43,7 +44,4 @@ class RingCache:
         return Ring(members, self._empty_ring.partitions, self._empty_ring.copies)
 
     def _keep(self, members: tuple[RingMember, ...], ring: Ring) -> None:
-        self._built.pop(members, None)
         self._built[members] = ring
-        if len(self._built) > KEPT:
-            del self._built[next(iter(self._built))]

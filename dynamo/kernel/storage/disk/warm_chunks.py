@@ -12,10 +12,10 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 
+from dynamo.bounds import BoundedMap
 from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.lmdb_pages import CAN_READ_AT_ONCE, read_at_once
 
@@ -32,15 +32,12 @@ class WarmChunks:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        self._opened: OrderedDict[bytes, float] = OrderedDict()
+        self._opened = BoundedMap[bytes, float](CHUNKS_MAX)
         self._is_possible = CAN_READ_AT_ONCE
 
     def note(self, digest: bytes) -> None:
         """Note that the file of a chunk was open just now."""
         self._opened[digest] = self._seconds()
-        self._opened.move_to_end(digest)
-        if len(self._opened) > CHUNKS_MAX:
-            self._opened.popitem(last=False)
 
     def has(self, digest: bytes) -> bool:
         """Return True if the file of a chunk was open a moment ago."""
