@@ -11,11 +11,10 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
 from dynamo.kernel.redundancy.locator import list_members
+from dynamo.kernel.redundancy.reachability import assess_reachability
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.replica.local import Handler
@@ -81,15 +80,8 @@ class Redundancy:
             older={m.name: not m.refill for m in view.members() if m.name in older}
             if older
             else {},
-            read_quorum=self._read_quorum(len(hosts_of(filter(view.ring.has_member, up)))),
+            read_quorum=assess_reachability(view, self.locator.repair.defaults).read_quorum,
         )
-
-    def _read_quorum(self, hosts_up: int) -> int:
-        defaults = self.locator.repair.defaults
-        n = min(defaults.n, len(self.view.ring.hosts))
-        reads = majority(n) if defaults.r == "quorum" else min(defaults.r, n)
-        # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough are up.
-        return reads if defaults.quorum == "strict" or hosts_up < reads else 1
 
     async def _ask(self, names: Iterable[str], op: ReadRedundancy) -> dict[str, MemberReport]:
         up = filter(self.view.is_healthy, names)

@@ -16,9 +16,9 @@ from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, member_name
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
-from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.redundancy.reachability import assess_reachability
+from dynamo.kernel.redundancy.rules.survey import count_outages
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import HANGS_S
 from dynamo.log import write_error
@@ -295,36 +295,20 @@ def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
             why, differs = f"{why} {view.tcp_fallback.refusal}", True
         return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
     hosts = by_host(member.name for member in view.ring.members)
-    n = min(defaults.n, len(hosts))
-    reads, writes = (majority(n) if c == "quorum" else min(c, n) for c in (defaults.r, defaults.w))
-    silent = frozenset(m.name for m in view.ring.members if not view.is_healthy(m.name))
-    gone = tuple(host for host, names in hosts.items() if silent.issuperset(names))
-    alive = len(hosts) - len(gone)
-    # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough nodes are up.
-    owners_needed = reads if defaults.quorum == "strict" or alive < reads else 1
+    reach = assess_reachability(view, defaults)
+    gone = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
+    outages = count_outages(view.ring, reach.down, reach.read_quorum)
     return Snapshot(
         name=me,
         role=view.layout.role(me),
-        copies=n,
-        needed=max(reads, writes),
+        copies=reach.replicas,
+        needed=reach.hosts_needed,
         members=len(hosts),
-        alive=alive,
+        alive=reach.hosts_up,
         silent=gone,
-        silent_processes=tuple(sorted(name for name in silent if host_of(name) not in gone)),
-        partitions=_reachable(view.ring, silent, owners_needed),
+        silent_processes=tuple(sorted(name for name in reach.down if host_of(name) not in gone)),
+        partitions=Partitions(view.ring.partitions - sum(outages), *outages),
     )
-
-
-def _reachable(ring: Ring, silent: frozenset[str], needed: int) -> Partitions:
-    """Count the partitions with all owners up, with some down, and with too few up for a read.
-
-    `silent` has the members that are down, `needed` the owners that a read needs.
-    """
-    if not silent:
-        return Partitions(ring.partitions)
-    hit = ring.owned_by_any(silent)
-    unreadable = sum(len(owners) - len(silent.intersection(owners)) < needed for owners in hit)
-    return Partitions(ring.partitions - len(hit), len(hit) - unreadable, unreadable)
 
 
 def why_not_ready(view: Membership, defaults: Defaults) -> str:

@@ -45,6 +45,17 @@ def _grade(lower: int, upper: int, target: int) -> Grade:
     return Grade("healthy" if lower >= target else "unknown", lower)
 
 
+def _lacks_quorum(owners: Collection[str], down: frozenset[str], read_quorum: int) -> bool:
+    return len(owners) - len(down.intersection(owners)) < min(read_quorum, len(owners))
+
+
+def count_outages(ring: Ring, down: frozenset[str], read_quorum: int) -> tuple[int, int]:
+    """Count the partitions that are degraded, and unavailable, because owners are down."""
+    affected = ring.owned_by_any(down) if down else ()
+    unavailable = sum(_lacks_quorum(owners, down, read_quorum) for owners in affected)
+    return len(affected) - unavailable, unavailable
+
+
 @attrs.frozen(slots=False, kw_only=True)
 class Survey:
     """The reports of all members at one moment."""
@@ -189,7 +200,9 @@ class Survey:
         filled = up - self._filling(up, copies, at)
         whole = {n for n in filled - self._failing if self._hinted.isdisjoint(((n, at), (n, None)))}
         lower = len(whole & self._verified) - 1
-        if len(up) < min(self.read_quorum, len(owners)) or (len(up) < len(owners) and not filled):
+        if _lacks_quorum(owners, self.down, self.read_quorum) or (
+            len(up) < len(owners) and not filled
+        ):
             return Grade("unavailable", lower)
         if len(whole) < len(owners):  # Owners that lack different keys still have all together.
             return Grade("degraded", lower)

@@ -1,0 +1,38 @@
+"""What liveness alone says about the default quorums. It needs no message to another member.
+
+The survey builds on it, and so do `/readyz` and the problems of members that are down.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.quorum.counting import majority
+
+
+class Reachability(NamedTuple):
+    """The members of the ring that are down, and the quorums that the others must form."""
+
+    down: frozenset[str]
+    hosts_up: int
+    replicas: int
+    """The default replication factor, limited by the number of hosts."""
+
+    hosts_needed: int
+    """The larger of the default read and write quorums."""
+
+    read_quorum: int
+    """The owners of a partition that must be up for a read."""
+
+
+def assess_reachability(view: ClusterView, defaults: Defaults) -> Reachability:
+    names = {member.name for member in view.ring.members}
+    up = set(filter(view.is_healthy, names))
+    hosts_up, n = len(hosts_of(up)), min(defaults.n, len(view.ring.hosts))
+    reads, writes = (majority(n) if c == "quorum" else min(c, n) for c in (defaults.r, defaults.w))
+    # A sloppy quorum counts fallbacks, so one owner is enough if enough hosts are up.
+    read_quorum = reads if defaults.quorum == "strict" or hosts_up < reads else 1
+    return Reachability(frozenset(names - up), hosts_up, n, max(reads, writes), read_quorum)
