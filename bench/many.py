@@ -13,7 +13,7 @@ The results are:
 
 All nodes share the memory of one process, so each ring is built only once. Real nodes must each
 build it, and the script prints how long that takes. There are few partitions, because this is about
-the number of members. docs/LIMITS.md says how many partitions a real cluster should have.
+the number of members. docs/reference/limits.md says how many partitions a real cluster should have.
 """
 
 from __future__ import annotations

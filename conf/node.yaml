@@ -6,7 +6,7 @@
 #
 # Sizes and times may have units: 5GiB, 500ms, 7d. ${NAME} in a value stands for an environment
 # variable, except in 'single quotes'. A variable can also take the place of a setting:
-# DYNAMO_LISTEN_API that of listen.api, and so on. docs/SETTINGS.md has the details.
+# DYNAMO_LISTEN_API that of listen.api, and so on. docs/reference/configuration.md has the details.
 
 node:
   name: null               # unique in the cluster; null: the name of this host
@@ -18,11 +18,11 @@ node:
   processes: 1             # processes of this node, each of which uses one core and stores a part of
                            # the node's data; auto: one for each core that the node may use. They
                            # share `limits` and the ports for clients. Each further one needs a
-                           # cluster port, 10 above the last: 7011, 7021 ... (docs/OPERATING.md)
+                           # cluster port, 10 above the last: 7011, 7021 ... (docs/guides/operations.md)
   disks: []                # empty folders on disks of any sizes, such as [/mnt/a, /mnt/b], for the
                            # data in place of data_dir. Each takes its share by its size, and has
                            # a process and a cluster port, whatever `processes` says. Only `dynamo
-                           # disk remove` takes one out (docs/DISKS.md)
+                           # disk remove` takes one out (docs/guides/disks.md)
   compress: false          # store new files above 64 KiB with zstd, where that saves an eighth. Once it
                            # has, the node cannot go back to a release before 0.4.0
 
@@ -34,7 +34,7 @@ listen:                    # host:port where this node listens; put IPv6 in quot
                            # needs the admin token. null: `api` serves operators too
 
 access: null               # open: whoever reaches a port for clients may do everything
-                           # keys: clients need an access key (docs/SECURITY.md)
+                           # keys: clients need an access key (docs/guides/security.md)
                            # null: keys if other machines can reach one of these ports, else open
 
 advertise:                 # set these if others reach this node at another address than `listen`,
@@ -53,7 +53,7 @@ tls:                       # PEM files for clients' connections. null: plain HTT
   required: true           # false: other machines may use plain HTTP too, also for secrets. Only for
                            # a network that you trust, such as that of one compose file
 
-bootstrap:                 # what exists when the node is ready (docs/CONTAINERS.md)
+bootstrap:                 # what exists when the node is ready (docs/guides/containers.md)
   key_id: null             # an access key that owns all buckets and may make more. With it, `access`
   key_secret: null         # is keys by default. The id has at least 3 characters, and the secret 8
   key_secret_file: null    # a file with the secret, in place of key_secret
@@ -72,7 +72,7 @@ cluster:
                            # [null]: no secret, although other machines can reach the node
   secret_file: null        # a file with the secret, in place of `secret`
   tls:                     # PEM files for connections between nodes, if you sign the certificates
-                           # of nodes yourself (docs/SECURITY.md). null: each node makes its own
+                           # of nodes yourself (docs/guides/security.md). null: each node makes its own
                            # from the secret. All files are read again when they change
     ca: null               # the authority of the certificates of all nodes. Use it for nothing else
     cert: null             # the certificate of this node, which contains node.name
@@ -153,7 +153,7 @@ repair:                    # how nodes find and repair lost, outdated or damaged
 lifecycle:                 # rules by which S3 clients let old files expire
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one
 
-events:                    # changes of buckets, for other programs; see docs/EVENTS.md
+events:                    # changes of buckets, for other programs; see docs/guides/events.md
   keep_seconds: 7d         # a reader or a target may stay away so long and miss nothing
   webhooks: {}             # the only URLs that buckets may send events to, the same on all nodes,
                            # e.g. {thumbnails: {url: "http://192.0.2.7:8080/", token_file: ./token}}

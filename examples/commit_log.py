@@ -5,7 +5,7 @@
     python examples/commit_log.py "pay 10" "pay 20"
     python examples/commit_log.py             # shows the log
 
-For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 Each entry is a file whose name is its number. A program appends by making the next file with
 `If-None-Match: *`. If another was faster, the answer is 412, and it tries the number after that. So

@@ -5,7 +5,7 @@
     python examples/follow.py photos      # all files that are there, and then each change
     python examples/follow.py photos 0    # the same, but it ends when there is nothing new
 
-For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 The position is kept in the file BUCKET.position. It is saved after the changes are handled. So a
 crash may repeat a change, but never loses one.

@@ -4,7 +4,7 @@
     . .venv/bin/activate
     python examples/lock.py alice             # takes the lock, writes a report, frees the lock
 
-For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 The lock is a file. A program takes it with a conditional write, which only one can win. It keeps
 the lock for `LEASE_S` seconds at most, so that a program that has died blocks nobody for ever.

@@ -4,7 +4,7 @@
 #     PATH=.venv/bin:$PATH sh examples/second_site.sh
 #
 # Each site is one node on this machine, in a temporary folder. Real sites ask for keys, so there
-# you also set DYNAMO_ADMIN_TOKEN and DYNAMO_REMOTE_KEY. docs/MIRRORS.md explains each step.
+# you also set DYNAMO_ADMIN_TOKEN and DYNAMO_REMOTE_KEY. docs/guides/mirrors.md explains each step.
 set -eu
 
 # The ports of each site: its API, its S3 API, and that for its members.

@@ -5,7 +5,7 @@
     python examples/shopping_cart.py add milk
     python examples/shopping_cart.py show
 
-For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 Any node accepts a write at any time. If two clients write at once, the store keeps both versions.
 They are called siblings, and a read shows both. Only the client knows what its data means, so the

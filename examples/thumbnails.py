@@ -6,8 +6,8 @@
     #   events: {webhooks: {thumbnails: {url: "http://127.0.0.1:8080/", secret_file: ./secret}}}
     SECRET_FILE=secret python examples/thumbnails.py 8080
 
-docs/EVENTS.md has the command that makes the bucket `photos` send its events here.
-For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+docs/guides/events.md has the command that makes the bucket `photos` send its events here.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/reference/api.md.
 
 An event may come twice or late. So this program takes it only as the hint to look at a photo, and
 makes the thumbnail fit what is there now. It answers when the work is done. If it fails or is down,

@@ -51,7 +51,7 @@ def test_modules_without_a_path_exist(page: str) -> None:
     assert set(named) - file_names() <= {path.name for path in ROOT.iterdir()}
 
 
-@pytest.mark.parametrize("folder", ["docs", "docs/internals", "docs/decisions"])
+@pytest.mark.parametrize("folder", ["docs", "docs/internals", "docs/internals/decisions"])
 def test_an_index_leads_to_each_page(folder: str) -> None:
     """A folder that has an index of its own is listed by that index."""
     top = ROOT / folder
@@ -63,7 +63,7 @@ def test_an_index_leads_to_each_page(folder: str) -> None:
 
 
 def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
-    text = (ROOT / "docs" / "ARCHITECTURE.md").read_text()
+    text = (ROOT / "docs/internals/architecture.md").read_text()
     names = re.findall(r"`((?!dynamo/|tests/|conf/)\w+/[\w./]+)`", text)
     assert "model/record.py" in names
     assert [name for name in names if not (ROOT / "dynamo" / "kernel" / name).exists()] == []

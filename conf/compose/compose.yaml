@@ -1,4 +1,4 @@
-# One node on each of several machines, with TLS and keys. docs/CONTAINERS.md has the steps.
+# One node on each of several machines, with TLS and keys. docs/guides/containers.md has the steps.
 # Each machine has this file, and beside it a file `.env` like env.example.
 # To upgrade, run ./upgrade.sh on one machine after the other.
 

@@ -24,7 +24,7 @@ _PLAIN_SIGNS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
 
 
 def main() -> None:
-    """Run the command line and exit with its status. docs/COMMANDS.md lists the statuses."""
+    """Run the command line and exit with its status. docs/guides/cli.md lists the statuses."""
     _heed_signals()
     try:
         _run()

@@ -1,4 +1,4 @@
-"""The Python client (docs/CLIENT.md), and the parts that it shares with the command line.
+"""The Python client (docs/reference/python-client.md) and the code it shares with the CLI.
 
     library, results            `Client`, and what it returns and raises
     node_client, node_list      HTTP requests, with retries and failover

@@ -12,7 +12,7 @@
     members.pem    the authority that members trust, unless the operator signs their certificates
 
 Only the user of the node can read the folder. The node reads the files at each start, so an
-operator can change them (docs/SECURITY.md).
+operator can change them (docs/guides/security.md).
 
 The file `needs_secret` lies beside the folder. If the whole folder is lost, it still says that the
 cluster has a secret.

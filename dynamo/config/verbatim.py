@@ -19,7 +19,7 @@ from dynamo.config.variables import expand, find_templates, find_unset
 from dynamo.kernel.storage.disk.files import sync_directory
 
 NOTE = "verbatim"
-HEAD = "# These settings keep the meaning that they had before 0.4.0. See docs/SETTINGS.md.\n"
+HEAD = "# These settings keep their pre-0.4.0 meaning. See docs/reference/configuration.md.\n"
 
 _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster.secret")
 """With another value for one of these, a node would lose its data or its place in the cluster."""

@@ -1,1 +1,1 @@
-"""The Dynamo of the paper. It knows no feature; docs/ARCHITECTURE.md leads through it."""
+"""The Dynamo of the paper. It knows no feature; docs/internals/architecture.md leads through it."""

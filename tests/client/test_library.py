@@ -44,7 +44,7 @@ def write_siblings(client: Client, key: str, *contents: bytes) -> None:
 
 
 def test_the_example_in_the_manual_runs(store: ScriptedNode) -> None:
-    page = (Path(__file__).parents[2] / "docs/CLIENT.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/python-client.md").read_text()
     exec(re.sub(r"localhost:800\d", store.url, page.split("```")[1].removeprefix("python")), {})
     assert len(store.requests("PUT")) == 3
 

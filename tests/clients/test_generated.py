@@ -14,14 +14,14 @@ from tests.clients.s3_server import run, wait_for
 from tests.support.processes import ROOT, Cluster
 from tests.support.transcripts import find_differences, make_script, read_sections
 
-STEPS = read_sections(ROOT / "docs/API.md")["Generating a client"]
+STEPS = read_sections(ROOT / "docs/reference/api.md")["Generating a client"]
 
 
 @pytest.fixture(scope="module")
 def generated(
     authority: Any, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[str, str]]:
-    """Run the commands of docs/API.md. Return the URL of the node, and what they have printed."""
+    """Run the commands of docs/reference/api.md. Return the node's URL and their output."""
     folder: Path = tmp_path_factory.mktemp("generated")
     cluster = Cluster(folder, ["n1"], seeds=[])
     try:

@@ -1,4 +1,4 @@
-"""Mirrors to real MinIO and Garage, set up with the commands that docs/STORES.md shows."""
+"""Mirrors to real MinIO and Garage, set up as docs/guides/mirror-providers.md shows."""
 
 from __future__ import annotations
 
@@ -204,7 +204,9 @@ def add_user(scene: Scene, tmp_path) -> RealStore:
     from minio.credentials import StaticProvider
 
     store, user = scene.store, f"backup.{scene.bucket}"
-    text = re.search(r"```json\n(.*?)```", (ROOT / "docs/STORES.md").read_text(), re.DOTALL)[1]
+    text = re.search(
+        r"```json\n(.*?)```", (ROOT / "docs/guides/mirror-providers.md").read_text(), re.DOTALL
+    )[1]
     (tmp_path / "policy").write_text(text.replace(":::photos", f":::{scene.bucket}"))
     login = StaticProvider(store.key_id, store.secret)
     admin = MinioAdmin(endpoint=store.url.removeprefix("http://"), credentials=login, secure=False)

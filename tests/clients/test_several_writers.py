@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 
 def variables(server: S3Server, node: int = 0) -> dict[str, str]:
-    """Return the variables that docs/S3.md names, with the address of one of the nodes."""
+    """Return the variables that docs/reference/s3.md names, with the address of one node."""
     port = server.ports[node % len(server.ports)]
     return {
         "AWS_ENDPOINT_URL": f"{server.url.rpartition(':')[0]}:{port}",

@@ -27,7 +27,7 @@ CURL = 'curl -fsS --cacert "$DYNAMO_CA" -H "Authorization: Bearer $DYNAMO_KEY"'
 
 @contextmanager
 def initialized(folder: Path) -> Iterator[Machine]:
-    """Return a machine on which a node runs. Its commands have the variables of docs/API.md."""
+    """Return a machine with a running node and the variables of docs/reference/api.md."""
     with ExitStack() as closing:
         try:
             machine = Machine(folder / "machine", None, closing)
@@ -51,7 +51,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 
 
 def test_the_commands_about_keys_print_what_the_page_shows(machine: Machine) -> None:
-    steps = read_sections(ROOT / "docs/API.md")["Keys"]
+    steps = read_sections(ROOT / "docs/reference/api.md")["Keys"]
     (machine.folder / "keys.sh").write_text(make_script(steps))
     printed = machine.run("env -u NODE -u DYNAMO_KEY -u DYNAMO_CA bash keys.sh")
     assert find_differences(steps, printed) == []

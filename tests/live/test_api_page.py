@@ -1,4 +1,4 @@
-"""Tests that the commands in docs/API.md print what the page shows.
+"""Tests that the commands in docs/reference/api.md print what the page shows.
 
 `tests/live/test_after_init.py` runs those about keys, and `tests/clients` the generator.
 """
@@ -23,7 +23,7 @@ ELSEWHERE = ("Keys", "Generating a client")
 
 @pytest_twisted.ensureDeferred
 async def test_the_commands_print_what_the_page_shows(tmp_path: Path) -> None:
-    sections = read_sections(ROOT / "docs/API.md")
+    sections = read_sections(ROOT / "docs/reference/api.md")
     assert next(iter(sections)) == "The forms"
     steps = [step for name in sections if name not in ELSEWHERE for step in sections[name]]
     cluster, script = Cluster(tmp_path), make_script(steps)

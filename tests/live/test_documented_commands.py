@@ -21,7 +21,7 @@ from tests.support.processes import ROOT, Cluster
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("curl")]
 
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-PAGES = ("docs/COMMANDS.md",)
+PAGES = ("docs/guides/cli.md",)
 
 
 def test_the_table_of_verbs_is_up_to_date() -> None:

@@ -178,7 +178,7 @@ class Upgrade:
         assert await self.cluster[name].ended() == 0
 
     async def go_back(self, name: str, release: Release, code: Path) -> None:
-        """Give a node its earlier release, as docs/UPGRADING.md says."""
+        """Give a node its earlier release, as docs/guides/upgrading.md says."""
         if release != FIRST:
             await self.restart(name, code)
             return

@@ -95,7 +95,9 @@ def test_a_client_that_has_the_document_does_not_get_it_again(node: S3Cluster) -
 
 
 def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
-    rows = re.findall(r"^\| (\d{3}(?:, \d{3})*) \|", (ROOT / "docs/API.md").read_text(), re.M)
+    rows = re.findall(
+        r"^\| (\d{3}(?:, \d{3})*) \|", (ROOT / "docs/reference/api.md").read_text(), re.M
+    )
     explained = {int(status) for row in rows for status in row.split(", ")}
     told = {int(status) for each in operations(document).values() for status in each["responses"]}
     assert explained == {405, *(status for status in told if status >= 400)}

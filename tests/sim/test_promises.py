@@ -1,4 +1,4 @@
-"""Stories of overlapping tries on whole simulated nodes. Each ends as docs/PROMISES.md says."""
+"""Overlapping attempts on simulated nodes end as docs/reference/consistency.md says."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def try_of(request: bytes, number: int) -> list[tuple[bytes, bytes]]:
 
 
 def test_each_invariant_names_a_promise_and_each_promise_has_an_invariant() -> None:
-    page = (Path(__file__).parents[2] / "docs/PROMISES.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/consistency.md").read_text()
     promises = set(re.findall(r"^\| \*\*(.+?)\*\* \|", page, re.MULTILINE))
     assert promises == {about.promise for about in INVARIANTS.values()}
 

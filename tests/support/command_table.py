@@ -1,4 +1,4 @@
-"""The table of all verbs in docs/COMMANDS.md, made from the command itself.
+"""The table of all verbs in docs/guides/cli.md, made from the command itself.
 
 After a change of the command, bring it up to date with
 
@@ -14,7 +14,7 @@ import click
 
 from dynamo.cli.root import root
 
-PAGE = Path(__file__).parents[2] / "docs" / "COMMANDS.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/cli.md"
 START = "<!-- The next lines are made by python -m tests.support.command_table -->\n"
 END = "<!-- The end of these lines -->\n"
 COMMON = frozenset(("--json", "--node", "--yes", "--help"))

@@ -1,4 +1,4 @@
-# docs/CONTAINERS.md has the steps.
+# docs/guides/containers.md has the steps.
 
 # No registry has the image. Build it from the Dockerfile, and push it to a registry of yours.
 # Give each build a tag of its own, or an upgrade sees no change.
@@ -34,7 +34,7 @@ tolerations: []
 # stop a second node, but needs neither hooks nor the right to make a Role.
 guardUpgrades: true
 
-# Processes of each node. Each needs about 100 MiB more memory (docs/OPERATING.md). With auto, set
+# Processes of each node. Each needs about 100 MiB more memory (docs/guides/operations.md). With auto, set
 # resources.limits: it takes as many as their cpu and memory allow, or else all cores of the machine.
 processes: 1
 

@@ -91,7 +91,7 @@ def _choose_secret(configs: Sequence[Config], given: str) -> str:
     if any(map(is_weak, (*found, *accepted))):
         raise Failure(
             "A stranger could guess the secret of this cluster, so nothing was changed. Replace it "
-            'first. "Changing secrets" in docs/SECURITY.md says how.'
+            'first. "Changing secrets" in docs/guides/security.md says how.'
         )
     return found.pop() if found else new_secret(os.urandom)
 

@@ -1,7 +1,8 @@
 """The base classes of all messages between nodes, and the lanes in which requests wait.
 
 A request says at its class how it travels (`PeerRequest`). `tag` identifies a message in its
-encoding. Tags and the order of fields must never change. docs/PROTOCOL.md lists all messages.
+encoding. Tags and the order of fields must never change. docs/internals/protocol.md lists all
+messages.
 """
 
 from __future__ import annotations

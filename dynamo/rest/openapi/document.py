@@ -34,7 +34,7 @@ Files can be stored with HTML forms, or under `/v1`, which also has concurrent v
 conditions and listings. S3 has a port of its own, and is not described here.
 
 Each path that takes GET also takes HEAD. Answers may get more fields in later releases.
-`docs/API.md` in the source explains contexts, quorums and conditions, with examples.
+`docs/reference/api.md` in the source explains contexts, quorums and conditions, with examples.
 """
 
 TAGS: dict[Tag, str] = {

@@ -1,4 +1,4 @@
-"""The invariants of a run. Each checks a sentence of docs/PROMISES.md, or what that rests on."""
+"""Invariants: each checks a guarantee in docs/reference/consistency.md, or its premises."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class Description:
     """An invariant in plain words."""
 
     promise: str
-    """The name of its sentence in docs/PROMISES.md."""
+    """The name of its sentence in docs/reference/consistency.md."""
 
     text: str
 

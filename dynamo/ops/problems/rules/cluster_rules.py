@@ -34,8 +34,8 @@ _FIX_CONFIGURATION = Remedy(
 )
 _GIVE_SECRET = Remedy(
     'Give all nodes the same long random cluster.secret, in the three steps under "Changing '
-    'secrets" in docs/SECURITY.md. In one step, the nodes could not talk to each other meanwhile, '
-    "or decrypt their keys and files."
+    'secrets" in docs/guides/security.md. In one step, the nodes could not talk to each other '
+    "meanwhile, or decrypt their keys and files."
 )
 _CHECK_SEEDS = Remedy(
     "If this lasts, check that cluster.seeds names members that are running, and that firewalls "
