@@ -34,7 +34,7 @@ listen:                    # host:port where this node listens; put IPv6 in quot
                            # needs the admin token. null: `api` serves operators too
 
 access: null               # open: whoever reaches a port for clients may do everything
-                           # keys: clients need an access key (docs/guides/security.md)
+                           # keys: clients need an access key (docs/guides/access-control.md)
                            # null: keys if other machines can reach one of these ports, else open
 
 advertise:                 # set these if others reach this node at another address than `listen`,

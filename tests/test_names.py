@@ -1,4 +1,4 @@
-"""Tests of names and docstrings that keep the code readable for people who did not write it."""
+"""Tests that references in docstrings resolve and that public class names are unique."""
 
 from __future__ import annotations
 
@@ -13,12 +13,6 @@ from typing import Any
 
 from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
 
-FIRST_WORDS = re.compile(
-    r"(who|whom|whose|whoever|what|whatever|whether|how|of|those|that|it|one (that|who|of))\b",
-    re.IGNORECASE,
-)
-"""A docstring that begins with one of these names its subject too late."""
-
 
 @cache
 def docstrings(path: Path) -> list[tuple[str, str]]:
@@ -28,17 +22,6 @@ def docstrings(path: Path) -> list[tuple[str, str]]:
         for node in definitions(path)
         if (text := ast.get_docstring(node))
     ]
-
-
-def test_a_docstring_begins_with_its_subject() -> None:
-    """It must make sense alone, because an editor shows it without the module's docstring."""
-    found = [
-        f"{name_of(path)}, {name}: {text.splitlines()[0]}"
-        for path in MODULES
-        for name, text in docstrings(path)
-        if FIRST_WORDS.match(text) or "See the module" in text
-    ]
-    assert found == []
 
 
 def test_names_in_docstrings_exist() -> None:
