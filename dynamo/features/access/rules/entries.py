@@ -38,6 +38,24 @@ NAME_BYTES_MAX = 511
 """The name of an entry is the key of a row."""
 
 
+_RESTRICTED = b"\xc1"
+"""Precedes a key that has a policy or is disabled. MessagePack never uses this byte, so releases
+before 0.5.0 cannot decode the entry. They refuse the key instead of ignoring its restrictions."""
+
+
+class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """The identity policy of an access key."""
+
+    documents: tuple[tuple[str, str], ...]
+    """The name and JSON text of each policy document. Their statements are combined."""
+
+    session: str = ""
+    """A session policy as JSON. If there is one, it must allow each request too."""
+
+    minio_user: str = ""
+    """The MinIO user from whom the policy was imported. If set, MinIO's evaluation rules apply."""
+
+
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     """The content of a key's entry."""
 
@@ -60,6 +78,14 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     """The secret before the last rotation, encrypted. It is accepted before `old_until_ms`."""
 
     old_until_ms: int = 0
+
+    policy: KeyPolicy | None = None
+
+    is_disabled: bool = False
+    """True if the key was disabled or deleted in the MinIO from which it was imported."""
+
+    imported_secret: bytes = b""
+    """The secret in the latest import, encrypted. Empty if the key was not imported."""
 
 
 class Right(msgspec.Struct, frozen=True):
@@ -108,9 +134,10 @@ def right_of(name: str) -> Right | None:
 
 def encode_key(key: StoredKey) -> bytes:
     """Return the content of a key's entry."""
-    return msgspec.msgpack.encode(key)
+    is_restricted = key.policy is not None or key.is_disabled
+    return (_RESTRICTED if is_restricted else b"") + msgspec.msgpack.encode(key)
 
 
 def decode_key(data: bytes) -> StoredKey:
     """Return the key that an entry contains. Raise `msgspec.MsgspecError` if it has none."""
-    return _stored_key.decode(data)
+    return _stored_key.decode(data.removeprefix(_RESTRICTED))
