@@ -11,7 +11,7 @@ from dynamo.client.terminal import Bar
 from dynamo.features.backup.rules.saved import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.text.moments import timestamp
-from dynamo.text.phrases import moment, printable, spoken_count, spoken_size
+from dynamo.text.phrases import moment, names, printable, spoken_count, spoken_size
 
 NAMED_MAX = 100
 """Files that are named for the same reason."""
@@ -64,6 +64,11 @@ def name_record(bucket: str, record: SavedRecord) -> str:
 def name_time(time_ms: int, now: float) -> str:
     """Return the time of a state as `--as-of` takes it."""
     return moment(timestamp(time_ms), now, with_seconds=True)
+
+
+def name_counts(counts: Counter[str], **nouns: str) -> str:
+    """Return the counts of some kinds in words, such as "2 files and 1 bucket", or ""."""
+    return names([spoken_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
 
 
 def name_amount(versions: int, size: int) -> str:
