@@ -44,6 +44,11 @@ def _read_duration(text: str) -> int:
     return round(seconds)
 
 
+def _read_retention(text: str) -> int:
+    quantities.refuse_ambiguous_minutes(text)
+    return _read_duration(text)
+
+
 def _read_timeout(text: str) -> float:
     return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
 
@@ -60,5 +65,8 @@ RATE = Quantity("rate", quantities.read_rate)
 COUNT = Quantity("count", _read_count)
 DURATION = Quantity("time", _read_duration)
 """Whole seconds. The text must have a unit."""
+
+RETENTION = Quantity("time", _read_retention)
+"""A `DURATION` after which data is deleted. It refuses "6m"."""
 
 SECONDS = Quantity("seconds", _read_timeout)

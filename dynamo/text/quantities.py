@@ -103,7 +103,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     text, refusal = _unsigned(text), "is no length of time; write it like 30s, 12h, 90d or 1h30m"
     if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
         if bare_unit_s is None:
-            raise ValueError(f"has no unit; write {text}s, {text}m, {text}h or {text}d")
+            raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
         return float(_read_digits(text, refusal) * bare_unit_s)
     if iso := _ISO_TIME.fullmatch(text):
         text = "".join(iso.groups("")).lower()
@@ -120,6 +120,19 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     return float(seconds)
 
 
+def refuse_ambiguous_minutes(text: str) -> None:
+    """Raise `ValueError` if an "m" in a duration could mean months, as in restic and borg.
+
+    Call this wherever a duration deletes data. In "1h30m" and "5m30s" the meaning is clear.
+    """
+    parts = _PART_OF_TIME.findall(_tidy(text))
+    units = [None, *(_SECONDS.get(unit.lower()) for _, unit in parts), None]
+    for (count, unit), before, after in zip(parts, units, units[2:], strict=False):
+        if unit == "m" and before != 3600 and after != 1:
+            days = int(count) * 30 if count.isdigit() else 30
+            raise ValueError(f"may mean minutes or months; write {count}min, or days like {days}d")
+
+
 def read_seconds(text: str) -> float:
     """Return the seconds in a text with a length of time, or with a number of seconds."""
     return read_duration(text, 1)
@@ -127,6 +140,7 @@ def read_seconds(text: str) -> float:
 
 def read_days(text: str) -> int:
     """Return the days in a text with a length of time, or with a number of days."""
+    refuse_ambiguous_minutes(text)
     days, rest = divmod(read_duration(text, DAY_S), DAY_S)
     if rest:
         raise ValueError(f"is no whole number of days; write {days + 1:.0f}d")

@@ -13,7 +13,7 @@ import click
 from dynamo.cli import deleted_buckets
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, quoted
-from dynamo.client.option_types import COUNT, DURATION, SIZE
+from dynamo.client.option_types import COUNT, RETENTION, SIZE
 from dynamo.client.places import STORED_PATH
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table, print_text
@@ -86,7 +86,7 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option(
             "--keep-old",
-            type=DURATION.or_word("always"),
+            type=RETENTION.or_word("always"),
             metavar="TIME",
             help="Remove old versions so long after they were replaced or deleted, such as 30d. "
             "`always` keeps them.",

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from dynamo.client.failure import Failure
-from dynamo.client.option_types import DURATION
+from dynamo.client.option_types import RETENTION
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar, print_table
 from dynamo.client.verb_names import GroupWithOtherNames
@@ -49,7 +49,7 @@ def command() -> None:
 @with_folder
 @click.option(
     "--keep",
-    type=DURATION,
+    type=RETENTION,
     help="Drop a state so long after the next one was made. At first 30d, then as last time.",
 )
 @click.option("--compare", is_flag=True, help="Look at each file, not only at the changed ones.")
