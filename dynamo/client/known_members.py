@@ -12,6 +12,8 @@ import os
 from contextlib import suppress
 from typing import NamedTuple
 
+from dynamo.runtime.atomic_file import replace_file
+
 STARTS_MAX = 16
 """Nodes whose clusters are remembered. The one that was used least recently is forgotten first."""
 
@@ -64,12 +66,9 @@ class KnownMembers:
         known[start] = found
         latest = dict(list(known.items())[-STARTS_MAX:])
         text = json.dumps({url: seen._asdict() for url, seen in latest.items()}, indent=1)
-        draft = f"{self._path}.{os.getpid()}"
         with suppress(OSError):
             os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
-            with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-                file.write(text)
-            os.replace(draft, self._path)
+            replace_file(self._path, text.encode())
 
     def _read(self) -> dict[str, KnownCluster]:
         if self._path is None:

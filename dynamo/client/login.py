@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.node_list import is_loopback
+from dynamo.runtime.atomic_file import replace_file
 from dynamo.text.credentials import tidy_key
 from dynamo.text.pem import read_certificates
 from dynamo.text.text import MARK, decode_text
@@ -150,10 +151,7 @@ def store_login(login: Login | None) -> None:
                 os.unlink(each)
             return
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
-        draft = f"{path}.{os.getpid()}"
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-            json.dump(login._asdict(), file, indent=1)
-        os.replace(draft, path)
+        replace_file(path, json.dumps(login._asdict(), indent=1).encode())
     except OSError as error:
         raise Failure(f"{path} cannot be written: {error.strerror}.") from None
 

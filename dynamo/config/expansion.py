@@ -6,18 +6,18 @@ node puts under the new secret by itself (`dynamo.features.secrets.sealing_keys`
 
 from __future__ import annotations
 
-import os
-import shutil
+import stat
 from collections.abc import Mapping
 from itertools import count, filterfalse
 from pathlib import Path
 from typing import Any
 
 from dynamo.config.schema import Config
-from dynamo.config.secret_folder import SecretFolder, give_to_owner_of
+from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.yaml_file import resolve
 from dynamo.config.yaml_text import parse, read_text, write_text
 from dynamo.kernel.settings import Address
+from dynamo.runtime.atomic_file import replace_file
 
 PORTS = ("api", "cluster", "s3")
 """The ports that other machines use. `listen.admin` stays as the operator has set it."""
@@ -75,17 +75,8 @@ def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> P
     if values == parse(read_text(str(file)))[0]:
         return None
     names = (file.with_name(f"{file.name}.{number}") for number in count(1))
-    kept, draft = next(filterfalse(Path.exists, names)), file.with_name(f".{file.name}.new")
+    kept, mode = next(filterfalse(Path.exists, names)), stat.S_IMODE(file.stat().st_mode)
     head = f"# `dynamo expand` has written this. The former file is {kept.name}.\n"
-    for path, data in (
-        (kept, file.read_bytes()),
-        (draft, (head + write_text(values)).encode()),
-    ):
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as written:
-            written.write(data)
-            written.flush()
-            os.fsync(written.fileno())
-        shutil.copymode(file, path)
-        give_to_owner_of(file, path)
-    draft.replace(file)
+    replace_file(kept, file.read_bytes(), mode=mode, owner_of=file)
+    replace_file(file, (head + write_text(values)).encode(), mode=mode, owner_of=file)
     return kept

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -35,7 +34,8 @@ from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_mark, read_secret
 from dynamo.config.validation import check
 from dynamo.config.verbatim import is_verbatim
-from dynamo.kernel.storage.disk.files import make_private_folder, remedy, sync_directory
+from dynamo.kernel.storage.disk.files import make_private_folder, remedy
+from dynamo.runtime.atomic_file import give_to_owner_of, replace_file
 
 SECRET_BYTES = 32
 MARK_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"
@@ -46,14 +46,6 @@ def new_secret(random_bytes: Callable[[int], bytes]) -> str:
     text = base64.urlsafe_b64encode(random_bytes(SECRET_BYTES)).decode().rstrip("=")
     # Some commands would take a text that begins with a hyphen for an option.
     return text.replace("-", "x", 1) if text.startswith("-") else text
-
-
-def give_to_owner_of(model: Path, path: Path) -> None:
-    """Let the owner of `model` own a file that root has made. The node runs as that user."""
-    if os.geteuid() == 0:
-        owner = model.stat()
-        with suppress(OSError):  # Not every file system has owners.
-            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 @attrs.define
@@ -129,7 +121,7 @@ class SecretFolder:
         try:
             self._replace(path, text)
         except OSError as error:
-            where = error.filename2 or error.filename or path
+            where = error.filename or path
             problem = f"{where} cannot be written ({error.strerror}); {remedy(error.errno)}"
             raise ConfigError("", problem) from None
 
@@ -139,12 +131,5 @@ class SecretFolder:
         with suppress(OSError):  # A file that cannot be read is replaced too.
             if path.read_bytes() == text.encode():
                 return
-        draft = path.with_name(f".{path.name}.new")
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        for made in (self.where, draft):
-            give_to_owner_of(self.data_dir, made)
-        draft.replace(path)
-        sync_directory(str(path.parent))
+        give_to_owner_of(self.data_dir, self.where)
+        replace_file(path, text.encode(), owner_of=self.data_dir)

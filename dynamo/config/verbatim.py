@@ -16,7 +16,7 @@ from typing import Any
 
 from dynamo.config.validation import is_text
 from dynamo.config.variables import expand, find_templates, find_unset
-from dynamo.kernel.storage.disk.files import sync_directory
+from dynamo.runtime.atomic_file import replace_file
 
 NOTE = "verbatim"
 HEAD = "# These settings keep their pre-0.4.0 meaning. See docs/reference/configuration.md.\n"
@@ -64,13 +64,8 @@ def find_verbatim(
 
 def note_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the list into a data directory that has none. Call this before its store is made."""
-    note, draft = data_dir / NOTE, data_dir / f".{NOTE}.new"
+    note, text = data_dir / NOTE, HEAD + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.
     with suppress(OSError):
         if not note.exists():
-            with draft.open("w", encoding="utf-8") as file:
-                file.writelines((HEAD, *(f"{key}\n" for key in sorted(keys))))
-                file.flush()
-                os.fsync(file.fileno())
-            draft.replace(note)
-            sync_directory(str(data_dir))
+            replace_file(note, text.encode(), mode=None)

@@ -19,6 +19,7 @@ from dynamo.cli.setup.unit import processes_option
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.login import read_piped
 from dynamo.client.node_list import is_loopback
+from dynamo.runtime.atomic_file import replace_file
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -146,7 +147,7 @@ def _configure(conf: str, values: dict[str, Any]) -> Config:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(0o600 if has_secrets(values) else 0o666, exist_ok=False)
     try:
-        path.write_text(HEAD + write_text(values))
+        replace_file(path, (HEAD + write_text(values)).encode(), mode=path.stat().st_mode & 0o777)
         config = load(conf, host_name=socket.gethostname(), environ=only_used(values, os.environ))
         if secret:
             _store_secret(config, secret)

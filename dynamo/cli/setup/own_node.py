@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.known_members import memory_file
+from dynamo.runtime.atomic_file import replace_file
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -37,7 +38,7 @@ def remember_conf(path: str) -> None:
     with suppress(OSError):
         if note := _note_file():
             note.parent.mkdir(parents=True, exist_ok=True)
-            note.write_bytes(os.fsencode(os.path.abspath(path)))
+            replace_file(note, os.fsencode(os.path.abspath(path)))
 
 
 def find_conf() -> str:

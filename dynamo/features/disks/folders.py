@@ -13,11 +13,11 @@ from typing import Protocol
 
 import msgspec
 
-from dynamo.config.secret_folder import give_to_owner_of
 from dynamo.errors import DynamoError
 from dynamo.features.disks.rules.disk_list import DiskList, Label, Sighting
-from dynamo.kernel.storage.disk.files import disk_space, sync_directory, write_durably
+from dynamo.kernel.storage.disk.files import disk_space
 from dynamo.kernel.storage.disk.label import read_label
+from dynamo.runtime.atomic_file import is_leftover, replace_file
 
 LABEL = "disk.json"
 """The file in the folder of a disk."""
@@ -47,7 +47,8 @@ class DiskFolders(Protocol):
 def look_at(folder: str) -> Sighting:
     """Return what a folder has. If its disk hangs, this never returns."""
     try:
-        names, space = set(os.listdir(folder)), disk_space(folder)
+        names = {name for name in os.listdir(folder) if not is_leftover(name)}
+        space = disk_space(folder)
         label = _read_label(Path(folder)) if LABEL in names else None
         of_chunks = read_label(Path(folder)) if label is None else None
         return Sighting(
@@ -131,12 +132,5 @@ def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -
 
 
 def _replace(file: Path, content: msgspec.Struct) -> None:
-    draft = file.with_name(f"{file.name}.new")
-    try:
-        write_durably(str(draft), msgspec.json.format(msgspec.json.encode(content)) + b"\n")
-        give_to_owner_of(file.parent, draft)
-        draft.replace(file)
-        sync_directory(str(file.parent))
-    except OSError as error:
-        error.filename = str(file)  # The errors of a write or a sync name no file.
-        raise
+    text = msgspec.json.format(msgspec.json.encode(content)) + b"\n"
+    replace_file(file, text, owner_of=file.parent)

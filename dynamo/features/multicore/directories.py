@@ -16,8 +16,8 @@ from pathlib import Path
 from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.other_parts import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
-from dynamo.kernel.storage.disk.files import sync_directory
 from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, UNCLAIMED, has_entries
+from dynamo.runtime.atomic_file import sync_directory
 
 HANDED_OVER = "handed_over"
 """The file that says that a directory is to be deleted. It is deleted last."""

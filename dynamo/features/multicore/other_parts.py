@@ -19,7 +19,7 @@ from dynamo.config.member_settings import member_directory
 from dynamo.kernel.hosts import PROCESSES_MAX, hosts_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.storage.disk.files import write_durably
+from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.worker_threads import Run
 
 OTHER_PARTS = "other_parts"
@@ -49,7 +49,7 @@ def write_note(config: Config, layout: Layout) -> None:
         if not others:
             (node.data_dir / OTHER_PARTS).unlink(missing_ok=True)
         elif others != _read_note(node.data_dir):
-            write_durably(str(node.data_dir / OTHER_PARTS), "\n".join([*others, ""]).encode())
+            replace_file(node.data_dir / OTHER_PARTS, "\n".join([*others, ""]).encode())
 
 
 def is_missed_by_others(config: Config) -> bool:

@@ -141,11 +141,11 @@ def test_a_node_stays_left_out_if_a_second_one_follows(
 
 @pytest.mark.long
 def test_a_node_that_cannot_store_the_secret_holds_the_change_up(cluster: Rotating) -> None:
-    (cluster.folder / "n3/secrets/.rotated.new").mkdir(parents=True)
+    (cluster.folder / "n3/secrets/rotated").mkdir(parents=True)
     cluster.begin()
     cluster.run(3)
     state = cluster.ask("/v1/secret")
     assert (state["step"], "cannot be written" in state["waits_for"]["n3"]) == (ACCEPT, True)
-    (cluster.folder / "n3/secrets/.rotated.new").rmdir()
+    (cluster.folder / "n3/secrets/rotated").rmdir()
     cluster.reach(DROP)
     cluster.check_end(*NAMES)

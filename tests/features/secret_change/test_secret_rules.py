@@ -45,7 +45,7 @@ def test_a_node_has_not_ended_a_change_until_the_file_cluster_has_the_new_secret
 ) -> None:
     folder, using = SecretFolder(tmp_path), RotatedSecrets(("new", "old"), ("old",))
     folder.write_rotated(using)
-    (folder.where / ".cluster.new").mkdir()
+    (folder.where / "cluster").mkdir()
     with pytest.raises(ConfigError):
         folder.write_rotated(RotatedSecrets(("new",), ("old",)))
     assert folder.read_rotated() == using

@@ -18,6 +18,7 @@ from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunks as chunks_module
 from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
+from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
 from tests.support.memory_chunks import MemoryChunks
@@ -109,7 +110,7 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
     Otherwise a record of another client with the same bytes could name it, and outlive it.
     """
     chunks, digest = FileChunks(tmp_path / "chunks", run_here), digest_of(WHOLE)
-    sync, seen, broken = files_module.sync_directory, list[tuple[bool, bool]](), True
+    sync, seen, broken = sync_directory, list[tuple[bool, bool]](), True
 
     def look(path: str) -> None:
         seen.append((file_of(tmp_path / "chunks", digest).exists(), chunks.has(digest)))

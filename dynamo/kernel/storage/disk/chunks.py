@@ -38,13 +38,13 @@ from dynamo.kernel.storage.disk.files import (
     bytes_free,
     is_full,
     remedy,
-    sync_directory,
     write_durably,
 )
 from dynamo.kernel.storage.disk.landmarks import Folders
 from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
 from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
+from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.worker_threads import Run
 
 DIGEST_BYTES = 32

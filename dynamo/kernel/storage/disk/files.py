@@ -117,15 +117,6 @@ def make_private_folder(path: str) -> None:
             os.chmod(path, mode & ~stat.S_IRWXO)
 
 
-def sync_directory(path: str) -> None:
-    """Make the names in a directory durable."""
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
 def write_durably(path: str, data: bytes) -> None:
     """Write a file, or replace its bytes. Return when they are on disk.
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-from dynamo.kernel.storage.disk.files import sync_directory, write_durably
+from dynamo.runtime.atomic_file import replace_file, sync_directory
 
 LABEL = "chunks/label"
 
@@ -76,9 +76,7 @@ class Labeller:
             self._rename(",".join(quote(str(part), safe="") for part in label))
         if members and members != self._members:
             with suppress(OSError):  # The next call tries again.
-                draft = self._where / f"{MEMBERS}.new"
-                write_durably(str(draft), members)
-                draft.replace(self._where / MEMBERS)
+                replace_file(self._where / MEMBERS, members)
                 self._members = members
 
     def _rename(self, name: str) -> None:

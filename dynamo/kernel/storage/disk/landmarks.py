@@ -10,7 +10,8 @@ import os
 import threading
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.storage.disk.files import is_full, sync_directory
+from dynamo.kernel.storage.disk.files import is_full
+from dynamo.runtime.atomic_file import sync_directory
 
 
 class Landmark:

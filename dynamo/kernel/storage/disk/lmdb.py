@@ -41,7 +41,6 @@ from dynamo.kernel.storage.disk.files import (
     bytes_free,
     is_full,
     remedy,
-    sync_directory,
 )
 from dynamo.kernel.storage.disk.landmarks import Landmark
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, fitting_map_bytes, open_environment
@@ -56,6 +55,7 @@ from dynamo.kernel.storage.disk.loaded_values import LoadedValues, give_back, pa
 from dynamo.kernel.storage.disk.reserve import HeldRoom
 from dynamo.kernel.storage.disk.sync_times import SyncTimes
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
+from dynamo.runtime.atomic_file import sync_directory
 
 VIEW_COMMITS_MAX = 4096
 """A view that is still open after so many commits was forgotten by its holder, and is closed."""

@@ -17,10 +17,10 @@ from contextlib import suppress
 from dynamo.kernel.storage.disk.files import (
     allocate_behind,
     bytes_free,
-    sync_directory,
     write_durably,
     writes_in_place,
 )
+from dynamo.runtime.atomic_file import sync_directory
 
 BALLAST_FOLDER = "reserve"
 PIECE_BYTES = 2 << 20

@@ -17,7 +17,7 @@ import attrs
 
 from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.files import bytes_free, is_full, sync_directory, write_durably
+from dynamo.kernel.storage.disk.files import bytes_free, is_full, write_durably
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
@@ -35,6 +35,7 @@ from dynamo.kernel.storage.records.row_repair import SCRUBBING
 from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
+from dynamo.runtime.atomic_file import sync_directory
 from dynamo.text.phrases import spoken_count, spoken_size
 
 WORK_FOLDER = "rebuilding"
