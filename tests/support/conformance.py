@@ -11,6 +11,7 @@ This is a program of its own, because schemathesis changes how hypothesis draws 
 from __future__ import annotations
 
 import argparse
+import gc
 import re
 import sys
 from collections import Counter
@@ -253,6 +254,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="a part of the operations' names")
     given = parser.parse_args()
     ignore_source_constants()
+    gc.set_threshold(50_000, 20, 50)  # By default, collections take an eighth of the time.
     subject, failed = Subject(), 0
     config = schemathesis.Config.from_dict({"generation": {"with-security-parameters": False}})
     # A list with too many items may exceed the size limit of the body first.
