@@ -6,6 +6,7 @@ import io
 import ntpath
 import random
 import zipfile
+import zlib
 from pathlib import Path
 
 import pytest
@@ -63,6 +64,13 @@ def test_a_file_may_have_more_than_4_gib() -> None:
     data, record = entry.header() + entry.trailer(), entry.directory_record()
     whole = data + record + end_of_directory(1, len(data), len(record))
     assert zipfile.ZipFile(io.BytesIO(whole)).getinfo("large").file_size == 5 << 30
+
+
+def test_a_zip64_entry_just_below_4_gib_is_padded_beyond_it() -> None:
+    piece, pieces = bytes(1_000_000), 4290
+    packed = ZipEntry("large", len(piece) * pieces, WALL_S, 0).pack(piece)
+    assert abs(len(packed) - 2**32 // pieces) < 5
+    assert zlib.decompressobj(-15).decompress(packed) == piece
 
 
 def test_the_end_counts_more_than_65535_entries() -> None:

@@ -29,7 +29,7 @@ _MADE_ON_UNIX = 3 << 8 | _ZIP64
 _HAS_TRAILER, _UTF8 = 1 << 3, 1 << 11
 _STORED, _DEFLATED = 0, 8
 _FILE_MODE, _FOLDER_MODE = 0o100644 << 16, 0o40755 << 16 | 0x10
-_LAST_BLOCK = b"\1\0\0\xff\xff"
+_EMPTY_BLOCK, _LAST_BLOCK = b"\0\0\0\xff\xff", b"\1\0\0\xff\xff"
 _FIRST_S, _LAST_S = 315_532_800, 2**32 - 1
 """The times that both fields of an entry can hold: from 1980 to 2106."""
 
@@ -66,6 +66,8 @@ class ZipEntry:
                 block = part[at : at + _MAX_16]
                 blocks += struct.pack("<BHH", 0, len(block), len(block) ^ _MAX_16), block
         packed = b"".join(blocks)
+        if self._is_large:
+            packed += self._padding(self.read + len(piece), self._packed + len(packed))
         self._crc = zlib.crc32(piece, self._crc)
         self.read += len(piece)
         self._packed += len(packed)
@@ -88,6 +90,15 @@ class ZipEntry:
         start = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._description()
         sizes = struct.pack("<3I2H", self._crc, packed, size, len(name), len(extra))
         return start + sizes + struct.pack("<6x2I", mode, offset) + name + extra
+
+    def _padding(self, read: int, packed: int) -> bytes:
+        """Return the empty blocks that make a Zip64 entry exceed 4 GiB by its end.
+
+        Some streaming readers choose the trailer's format by the header, and others, such as Java
+        17, by the real size. Without padding they would disagree for a file just below 4 GiB.
+        """
+        missing = read * (_MAX_32 + 1) // self.size - packed
+        return _EMPTY_BLOCK * (missing // len(_EMPTY_BLOCK))
 
     @property
     def _is_folder(self) -> bool:
