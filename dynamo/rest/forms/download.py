@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import mimetypes
-
 import attrs
 
 from dynamo.errors import NoSuchFile
@@ -37,9 +35,9 @@ from dynamo.rest.siblings import (
     sibling_headers,
 )
 from dynamo.rest.write_headers import CONTENT_ENCODING
+from dynamo.text.media_types import guess_media_type
 
 _OPTIONS = RequestOptions(brief=True)
-_TYPES = mimetypes.MimeTypes()
 _PACKED = {
     "gzip": "application/gzip",
     "bzip2": "application/x-bzip2",
@@ -115,7 +113,7 @@ def _guess_type(name: str, encoding: str) -> str:
     `a.tar.gz` is a tar file only for a client that is told to decompress it. Without that
     Content-Encoding it is a gzip file.
     """
-    kind, packed = _TYPES.guess_type(name)
+    kind, packed = guess_media_type(name)
     if packed is not None and packed != encoding:
         return _PACKED.get(packed, UNTYPED)
     return kind or UNTYPED
