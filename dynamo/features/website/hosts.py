@@ -1,28 +1,41 @@
-"""Tells the visit of a web site from the request of an S3 client. Both come to the S3 port.
+"""Distinguishes web site visitors from S3 clients, which share the S3 port.
 
-A site has a host name of its own, so that its scripts reach no other bucket. That is the bucket's
-name before a name of the node, or the bucket's name alone if that is a domain.
+Each site has its own host name, so that its scripts cannot reach other buckets. `BUCKET.NAME`
+serves both the site and S3. A custom domain, which is the bucket's name, serves only the site.
 """
 
 from __future__ import annotations
 
 import re
+from functools import lru_cache
+from typing import NamedTuple
 
 import attrs
 
 from dynamo.features.website.rules import WEBSITE, Website, decode_site
-from dynamo.http.browser_guard import is_own_host, name_before
+from dynamo.http.browser_guard import HOSTS_MAX, is_own_host, name_before
 from dynamo.http.request_head import RequestHead
 from dynamo.kernel.storage.bucket_table import BucketTable
 
-_OF_CLIENTS = (b"authorization", b"x-amz-", b"amz-sdk-")
-"""Beginnings of the headers that only S3 clients send."""
+_SDK_HEADER = re.compile(rb"amz-sdk-|x-amz-(?!cf-|source-)")
+"""Matches the headers that only S3 clients send. CloudFront adds the excepted ones."""
 
-_S3_QUERY = re.compile(
-    rb"(?:^|&)(?:list-type|prefix|delimiter|marker|max-keys|location|versions|versionId|partNumber"
-    rb"|acl|tagging|attributes|uploads|uploadId|website)(?:[=&]|$)"
+_PRESIGNED = re.compile(rb"(?:^|&)(?:X-Amz-Signature|AWSAccessKeyId)=")
+_BUCKET_QUERY = re.compile(
+    rb"(?:^|&)(?:(?:list-type|prefix|delimiter|marker|max-keys)(?:[=&]|$)"
+    rb"|(?:location|versions|acl|tagging|uploads|website)=?(?:&|$))"
 )
-"""Parameters of S3 in requests without a key. A link to a page may have them as well."""
+_OBJECT_QUERY = re.compile(
+    rb"(?:^|&)(?:(?:versionId|partNumber|uploadId)=|(?:acl|tagging|attributes)=?(?:&|$))"
+)
+
+
+class HostedSite(NamedTuple):
+    """The site that the Host header of a request names."""
+
+    bucket: str
+    site: Website
+    is_custom_domain: bool
 
 
 @attrs.frozen
@@ -32,29 +45,42 @@ class SiteHosts:
     buckets: BucketTable
     names: frozenset[str]
 
-    def find(self, head: RequestHead) -> tuple[str, Website] | None:
-        """Return the bucket and the site that a request visits, or None if it is no visit."""
-        fields = head.fields
-        if head.method not in (b"GET", b"HEAD") or b"authorization" in fields:
-            return None
-        if b"Signature=" in head.query or not (name := self._bucket_of(fields.get(b"host", b""))):
+    def find(self, head: RequestHead) -> HostedSite | None:
+        """Return the site that a request addresses, or None if it is an S3 request."""
+        name, is_custom = _bucket_of(head.fields.get(b"host", b""), self.names)
+        if not name or (not is_custom and _is_s3_request(head)):
             return None
         bucket = self.buckets.get(name)
         site = decode_site(bucket.properties.document(WEBSITE)) if bucket.is_there else None
-        if site is None or any(field.startswith(_OF_CLIENTS) for field in fields):
-            return None
-        if _S3_QUERY.search(head.query) and b"text/html" not in fields.get(b"accept", b""):
-            return None
-        return name, site
+        return None if site is None else HostedSite(name, site, is_custom)
 
     def is_visit(self, head: RequestHead) -> bool:
-        """Return True if a request visits a site."""
-        return self.find(head) is not None
+        """Return True if a request visits a custom domain, which is no host name of the node."""
+        found = self.find(head)
+        return found is not None and found.is_custom_domain
 
-    def _bucket_of(self, header: bytes) -> str:
-        """Return the name of the bucket that a Host header may stand for, or ""."""
-        if name := name_before(header, self.names):
-            return name
-        host = header.decode("latin-1").strip().lower()
-        # A bucket must not take a name under which clients reach the node itself.
-        return "" if is_own_host(host, self.names) else host.partition(":")[0].removesuffix(".")
+
+def is_presigned(head: RequestHead) -> bool:
+    """Return True for a presigned S3 URL. A CDN's signed URLs have other parameters."""
+    return _PRESIGNED.search(head.query) is not None
+
+
+@lru_cache(maxsize=HOSTS_MAX)
+def _bucket_of(header: bytes, names: frozenset[str]) -> tuple[str, bool]:
+    """Return the bucket that a Host header may name, or "", and whether it is a custom domain."""
+    if name := name_before(header, names):
+        return name, False
+    host = header.decode("latin-1").strip().lower()
+    # A bucket must not take over a name under which clients reach the node itself.
+    return "" if is_own_host(host, names) else host.partition(":")[0].removesuffix("."), True
+
+
+def _is_s3_request(head: RequestHead) -> bool:
+    fields = head.fields
+    if head.method not in (b"GET", b"HEAD") or fields.get(b"authorization", b"").startswith(b"AWS"):
+        return True
+    if is_presigned(head) or any(map(_SDK_HEADER.match, fields)):
+        return True
+    # A link to a page may use the same parameter names as S3.
+    s3_query = _BUCKET_QUERY if head.path == b"/" else _OBJECT_QUERY
+    return bool(s3_query.search(head.query)) and b"text/html" not in fields.get(b"accept", b"")

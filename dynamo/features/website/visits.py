@@ -10,7 +10,7 @@ import attrs
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.rights import stored_rights
-from dynamo.features.s3.access.cors import admit_page
+from dynamo.features.s3.access.cors import admit_page, preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, code_of
@@ -18,7 +18,7 @@ from dynamo.features.s3.redirects import REDIRECT_META
 from dynamo.features.s3.store import META, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.website import rules
-from dynamo.features.website.hosts import SiteHosts
+from dynamo.features.website.hosts import SiteHosts, is_presigned
 from dynamo.features.website.rules import VisitedUrl, Website
 from dynamo.http.errors import Answer, error_headers
 from dynamo.http.request import AuditNote, Request
@@ -53,12 +53,26 @@ class Sites:
     hosts: SiteHosts
 
     def is_visit(self, request: Request) -> bool:
-        return self.hosts.is_visit(request.head)
+        found = self.hosts.find(request.head)
+        return found is not None and (found.is_custom_domain or not self._is_logged_in(request))
+
+    def _is_logged_in(self, request: Request) -> bool:
+        """Return True if a password or token is valid here. Any other was meant for a proxy."""
+        if self.gate is None or b"authorization" not in request.head.fields:
+            return False
+        try:
+            return self.gate.credentials.identify(request).kind != "nobody"
+        except DynamoError:
+            return False
 
     async def serve(self, request: Request) -> Answer | None:
         visited = self.hosts.find(request.head)
         assert visited is not None
-        bucket, site = visited
+        bucket, site, _ = visited
+        if request.method not in (b"GET", b"HEAD", b"OPTIONS") or is_presigned(request.head):
+            why = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
+            raise BadRequest("misdirected", why, 421)
+        request.head.fields.pop(b"authorization", None)  # Visitors are always anonymous.
         request.foreground = True
         try:
             key = decode_path(request.head.path[1:])
@@ -66,6 +80,8 @@ class Sites:
             if self.gate is not None:
                 await self.gate.identify(request, bucket, "GetObject")
             call = S3Call(request, bucket, key, {}, request.body, bucket)
+            if call.method == "OPTIONS":
+                return await preflight(self.store, call)
             await admit_page(self.store, call, is_open=self.gate is None)
             return await serve_despite_replacement(partial(self._answer, call, site))
         except DynamoError as error:
@@ -76,7 +92,8 @@ class Sites:
 
     async def _answer(self, call: S3Call, site: Website) -> Answer | None:
         request = call.request
-        scheme, query = "https" if request.isSecure() else "http", request.head.query
+        is_secure = request.isSecure() or call.fields.get(b"x-forwarded-proto") == b"https"
+        scheme, query = "https" if is_secure else "http", request.head.query
         asked = VisitedUrl(scheme, call.header("host") or "", call.key, query.decode("latin-1"))
         if redirect := rules.find_redirect(site, asked, None):
             return _redirect(*redirect)
@@ -91,6 +108,8 @@ class Sites:
         if redirect := rules.find_redirect(site, asked, page):
             return _redirect(*redirect)
         instead = await self._find(call, site.error) if site.error else page
+        if isinstance(instead, int) and site.error.startswith("/"):  # A URL path, not a key.
+            instead = await self._find(call, site.error.lstrip("/"))
         if isinstance(instead, int):
             return _plain_page(page, [])
         for name in (b"range", *OF_READS):  # They are about the file that was asked for.

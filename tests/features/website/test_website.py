@@ -146,6 +146,35 @@ def test_a_bucket_that_is_named_like_a_domain_serves_only_its_site_there(s3: S3C
     assert domain.visit("/site/index.html", Host="www.example.org").status == 421
 
 
+@pytest.mark.parametrize("host", ["www.example.net", "www.example.net.localhost"])
+def test_a_site_works_behind_a_cdn_or_a_password_proxy(host: str) -> None:
+    s3 = S3Cluster(1, access="keys", cluster={"admin_token": ADMIN})
+    site = Site(s3, "www.example.net", PAGES + ERROR.replace("404", "/404"))
+    for added in (
+        {"X-Amz-Cf-Id": "abc"},
+        {"Authorization": "Basic c3RhZmY6cHJldmlldw=="},
+        {"Authorization": "Bearer token.of.the.proxy"},
+        {"Authorization": "Negotiate abc"},
+    ):
+        assert site.visit("/", Host=host, **added).body == b"index.html"
+        assert site.visit("/private/", Host=host, **added).status == 403
+    for path in ("/?location=x", "/index.html?prefix=a", "/?Expires=1&Signature=s&Key-Pair-Id=k"):
+        assert site.visit(path, Host=host).body == b"index.html"
+    assert site.visit("/gone", Host=host).body == LARGE
+    allowed = "<AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>"
+    cors = f"<CORSConfiguration><CORSRule>{allowed}</CORSRule></CORSConfiguration>"
+    site.own("PUT", "?cors=", cors.encode())
+    asked = {"Host": host, "Origin": "https://app.example", "Access-Control-Request-Method": "GET"}
+    assert site.visit("/a", "OPTIONS", **asked).headers["access-control-allow-origin"] == "*"
+
+
+def test_a_valid_key_gets_s3_except_on_a_custom_domain(s3: S3Cluster) -> None:
+    site, key = Site(s3, "keys.example"), s3.make_key("reader")
+    login = f"Bearer {key['id']}.{key['secret']}"
+    assert site.visit("/", Authorization=login).error == (403, "AccessDenied")
+    assert site.visit("/", Host=site.name, Authorization=login).body == b"index.html"
+
+
 def test_a_site_cannot_take_the_name_of_the_node(site: Site) -> None:
     Site(site.s3, "localhost")
     assert site.s3.ask("GET", "/site/docs/index.html").body == b"docs/index.html"
