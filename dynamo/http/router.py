@@ -34,7 +34,7 @@ PEER_ROUTES = "/peer/"
 
 ALWAYS = frozenset(
     (b"/healthz", b"/readyz", b"/metrics", b"/v1/problems", b"/peer/hello", b"/peer/state")
-)
+) | {b"/minio/health/live", b"/minio/health/ready"}
 """Paths that are served even if the node is out of memory or connections. Operators and other nodes
 need them to see how the node is."""
 

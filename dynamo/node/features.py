@@ -80,6 +80,7 @@ from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers
+from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, MoreErrors
 
 MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
@@ -205,12 +206,14 @@ class Features:
         yield SecretApi(self.secret, config.cluster.name).app
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 
-    def s3(self) -> ApiRoutes:
+    def s3(self, self_check: SelfCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""
         from dynamo.node.s3_port import build_s3  # It takes long to load.
 
         kernel, config = self._kernel, self._preparation.config
-        return build_s3(kernel, config, self.access, self.encryption, self.changes, self.webhooks)
+        return build_s3(
+            kernel, config, self.access, self.encryption, self.changes, self.webhooks, self_check
+        )
 
 
 def _add_observers(kernel: Kernel) -> RequestObservers:

@@ -88,7 +88,7 @@ class Node(Service):
         self.self_check = self._ops.self_check
         apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())
         apps = (*apps, OpenApi(apps, env.in_thread, features.access.security, MORE_ERRORS).app)
-        s3 = None if self.config.listen.s3 is None else features.s3()
+        s3 = None if self.config.listen.s3 is None else features.s3(self.self_check)
         self.client_ports = build_client_ports(kernel, certificate, features.access.gate, apps, s3)
 
     def stopService(self) -> Deferred[None]:

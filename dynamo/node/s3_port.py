@@ -13,6 +13,8 @@ from dynamo.features.lifecycle import s3_operations as lifecycle
 from dynamo.features.mirrors import s3_operations as mirrors
 from dynamo.features.object_lock import s3_operations as object_lock
 from dynamo.features.s3.api import S3Api
+from dynamo.features.s3.minio.health import ClusterHealth
+from dynamo.features.s3.minio.routes import MinioRoutes
 from dynamo.features.s3.store import S3Store
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.s3_operations import Notifications
@@ -21,6 +23,7 @@ from dynamo.features.website.visits import Sites
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.node.client_ports import site_hosts
+from dynamo.ops.problems.self_check import SelfCheck
 
 
 def build_s3(
@@ -30,6 +33,7 @@ def build_s3(
     encryption: Encryption,
     feed: Feed,
     webhooks: WebhookRegistry,
+    self_check: SelfCheck,
 ) -> ApiRoutes:
     """Return the web application of the S3 port."""
     rng, notifications = kernel.env.dice(), Notifications(webhooks, feed)
@@ -51,4 +55,7 @@ def build_s3(
         *website.operations,
     )
     hosts = site_hosts(kernel)
-    return S3Api(store, access.gate, hosts.names, operations, Sites(store, access.gate, hosts)).app
+    sites = Sites(store, access.gate, hosts)
+    health = ClusterHealth(kernel.coordinator, kernel.redundancy)
+    minio = MinioRoutes(kernel.coordinator, self_check, health)
+    return S3Api(store, access.gate, hosts.names, operations, sites, minio).app

@@ -87,6 +87,10 @@ class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
     abort_days: int | None = None
     """Days from the beginning of an upload until it is given up."""
 
+    is_count_only: bool = False
+    """True if the client sent only `noncurrent_kept`, as MinIO allows. `noncurrent_days` is then 1,
+    the minimum on which restores rely. Earlier releases ignore this field, and act the same."""
+
 
 _decode = msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode
 

@@ -32,7 +32,7 @@ from dynamo.features.s3.errors import (
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, read_date, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, read_date, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
@@ -49,10 +49,8 @@ _DAYS_MAX = 2**31 - 1
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
-_CONDITIONS = ("Prefix", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
 _WHOLE_NUMBER = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 _ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
-_TRANSITIONS = frozenset(("Transition", "NoncurrentVersionTransition"))
 
 _TRANSITION_SIZE = "transition size"
 _TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
@@ -81,9 +79,10 @@ async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     call.access.require("configure", call.bucket)
     data = await read_document(store, call, _BYTES_MAX)
     root = parse(data, "LifecycleConfiguration", marks_max=RULES_MAX * _MARKS_OF_RULE)
-    if not 0 < len(root) <= RULES_MAX or any(each.tag != "Rule" for each in root):
+    listed = root.findall("Rule")
+    if not 0 < len(listed) <= RULES_MAX:
         raise malformed_xml(f"Send 1 to {RULES_MAX} elements named Rule.")
-    rules = [_read_rule(each, store.new_id) for each in root]
+    rules = [_read_rule(each, store.new_id) for each in listed]
     if Counter(rule.id for rule in rules).most_common(1)[0][1] > 1:
         raise invalid_argument("Rule ID must be unique. Found same ID for more than one rule")
     size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
@@ -125,7 +124,7 @@ def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
 
 def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> LifecycleRule:
     parts = {each.tag: each for each in rule}
-    if parts.keys() & _TRANSITIONS:
+    if "Transition" in parts:
         for date in rule.findall("Transition/Date"):
             _read_date(date.text or "")
         raise not_implemented("There are no storage classes to move objects to.")
@@ -134,13 +133,12 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         raise invalid_argument(f"ID length should not exceed allowed limit of {ID_MAX}")
     if status not in ("Enabled", "Disabled"):
         raise malformed_xml("The Status of a rule is Enabled or Disabled.")
-    if len(parts) < len(rule) or parts.keys() - _ACTIONS - {"ID", "Status", "Filter", "Prefix"}:
-        raise malformed_xml("A rule has an element that is not known, or one twice.")
     if not parts.keys() & _ACTIONS:
         raise invalid_request("At least one action needs to be specified in a rule")
     chosen = _read_filter(rule)
     days, date_ms, removes_markers = _read_expiration(parts.get("Expiration"))
     noncurrent_days, noncurrent_kept = _read_noncurrent(parts.get("NoncurrentVersionExpiration"))
+    is_count_only = noncurrent_kept is not None and noncurrent_days is None
     abort, abort_days = parts.get("AbortIncompleteMultipartUpload"), None
     if abort is not None:
         abort_days = _read_days(abort, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
@@ -158,7 +156,8 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         days=days,
         date_ms=date_ms,
         removes_markers=removes_markers,
-        noncurrent_days=noncurrent_days,
+        noncurrent_days=1 if is_count_only else noncurrent_days,
+        is_count_only=is_count_only,
         noncurrent_kept=noncurrent_kept,
         abort_days=abort_days,
     )
@@ -170,7 +169,6 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
         raise malformed_xml("A rule has either a Filter or a Prefix.")
     if chosen is None:
         return Filter(prefix=prefix, form="")
-    require_only(chosen, "And", *_CONDITIONS, repeated=("Tag",))
     both = chosen.find("And")
     if len(chosen) > 1:
         raise malformed_xml("A Filter has one condition. Put several into an element named And.")
@@ -182,7 +180,6 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
 
 
 def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]) -> Filter:
-    require_only(parent, *_CONDITIONS, repeated=("Tag",))
     tags = []
     for tag in parent.findall("Tag"):
         name, value = child_text(tag, "Key"), child_text(tag, "Value")
@@ -216,7 +213,7 @@ def _read_expiration(
     """Return the days, the date and the choice about delete markers, of which one is set."""
     if found is None:
         return None, None, None
-    if len(found) != 1 or found[0].tag not in ("Days", "Date", "ExpiredObjectDeleteMarker"):
+    if len(found) != 1:
         raise malformed_xml("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
     text = (found[0].text or "").strip()
     if found[0].tag == "Days":
@@ -232,14 +229,10 @@ def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int
     """Return the days, and the number of versions to keep."""
     if found is None:
         return None, None
-    require_only(found, "NoncurrentDays", "NewerNoncurrentVersions")
     kept = _read_number(found, "NewerNoncurrentVersions")
-    if kept is not None and found.find("NoncurrentDays") is None:
-        raise invalid_argument(
-            "NewerNoncurrentVersions needs NoncurrentDays, the days for which the other old "
-            "versions are kept."
-        )
-    days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
+    days = None
+    if kept is None or found.find("NoncurrentDays") is not None:
+        days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
     if kept is not None and not 0 < kept <= KEPT_MAX:
         raise invalid_argument(
             f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}."
@@ -291,7 +284,8 @@ def _rule_element(rule: LifecycleRule) -> str:
         elements.append(element("Expiration", None, choice))
     if rule.noncurrent_days is not None or rule.noncurrent_kept is not None:
         limits = _given(
-            NoncurrentDays=rule.noncurrent_days, NewerNoncurrentVersions=rule.noncurrent_kept
+            NoncurrentDays=None if rule.is_count_only else rule.noncurrent_days,
+            NewerNoncurrentVersions=rule.noncurrent_kept,
         )
         elements.append(element("NoncurrentVersionExpiration", None, *limits))
     if rule.abort_days is not None:

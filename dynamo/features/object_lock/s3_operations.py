@@ -29,8 +29,6 @@ from dynamo.features.s3.xml import (
     element,
     parse,
     read_date,
-    refuse_others,
-    require_only,
     xml_answer,
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -74,7 +72,6 @@ async def get_lock(store: S3Store, call: S3Call) -> Answer:
 async def put_lock(store: S3Store, call: S3Call) -> Answer:
     """Set the retention that new objects get. The bucket must have versioning."""
     root = parse(await read_document(store, call), "ObjectLockConfiguration")
-    require_only(root, "ObjectLockEnabled", "Rule")
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
     text = encode_lock(None)
@@ -83,7 +80,6 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
         default = rule.find("DefaultRetention")
         if default is None:
             raise malformed_xml("A Rule needs a DefaultRetention.")
-        refuse_others(default, "Mode", "Days", "Years")
         mode = _read_mode(child_text(default, "Mode"))
         periods = [each for each in default if each.tag in ("Days", "Years")]
         if len(periods) != 1:
@@ -126,7 +122,6 @@ async def get_retention(store: S3Store, call: S3Call) -> Answer:
 async def put_retention(store: S3Store, call: S3Call) -> Answer:
     """Change the retention of an object, if the present one allows it."""
     root = parse(await read_document(store, call), "Retention")
-    refuse_others(root, "Mode", "RetainUntilDate")
     mode, until = child_text(root, "Mode"), child_text(root, "RetainUntilDate")
     new = None
     if mode is not None or until is not None:

@@ -19,7 +19,10 @@ hands them in.
     access/                   ACLs, bucket policies and CORS
     bucket_configuration      reads and changes a setting of a bucket
     stored_objects, notes     find an object if the client may; its tags, locks and ACL
-    unsupported_*             operations and headers that are refused, or have no effect
+    validation/               rejects headers, parameters and XML elements that would be ignored
+    unsupported_operations    settings of features that do not exist here
+    storage_classes           `x-amz-storage-class`
+    minio/                    MinIO's health checks and its listings with metadata
     slow_answers              keeps the connection of a long copy alive
     verbs/                    `dynamo connect`
 """

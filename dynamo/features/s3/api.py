@@ -26,18 +26,23 @@ from dynamo.features.s3 import (
 from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
+from dynamo.features.s3.checksums import presigned_checksums
 from dynamo.features.s3.error_answers import answer_error
 from dynamo.features.s3.hooks import SiteHooks
+from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operation_names import OF_COPIES
 from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.validation.headers import check_headers
+from dynamo.features.s3.validation.parameters import check_parameters
 from dynamo.http.browser_guard import FROM_PAGES
 from dynamo.http.errors import Answer, status_of
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.log import make_logger
+from dynamo.rest.write_headers import STORED
 
 OPERATIONS = (
     *(*buckets.operations, *listing.operations, *versioning.operations),
@@ -69,9 +74,10 @@ class S3Api:
         host_names: frozenset[str],
         more_operations: Iterable[S3Operation] = (),
         sites: SiteHooks | None = None,
+        minio: MinioRoutes | None = None,
     ) -> None:
         self._store, self._gate, self._host_names = store, gate, host_names
-        self._sites = sites
+        self._sites, self._minio = sites, minio
         self._operations = OperationTable((*OPERATIONS, *more_operations))
 
     @app.route("/<rest:path>", methods=METHODS)
@@ -100,6 +106,9 @@ class S3Api:
 
         try:
             call = read_call(request, self._host_names)
+            is_minio = call.bucket == MINIO and not call.host_bucket
+            if is_minio and self._minio and (answer := await self._minio.answer(call)):
+                return answer
             handler = await self._admit(call)
             work = handler(self._store, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
@@ -124,11 +133,7 @@ class S3Api:
         chosen = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, chosen)
         handler, action = operation.handler, operation.action
-        request.operation = operation.name
-        if b"x-amz-copy-source" in call.fields:
-            request.operation = OF_COPIES.get(operation.name, operation.name)
-        elif operation.name == "ListObjects" and "list-type" in call.query:
-            request.operation = "ListObjectsV2"
+        request.operation = _name_variant(call, operation.name)
         if call.query.get("versionId"):
             action = OF_VERSIONS.get(action, action)
         if chosen:
@@ -141,8 +146,12 @@ class S3Api:
         )
         if self._gate is not None:
             await self._gate.identify(request, call.host_bucket, action)
-        for name, value in signed_in_query(request.head.query).items():
-            call.fields.setdefault(name, value)
+        if b"Signature=" in request.head.query:
+            _add_presigned_headers(call)
+            request.operation = _name_variant(call, operation.name)
+        check_headers(call, request.operation)
+        if call.query:
+            check_parameters(call, request.operation, chosen)
         if call.bucket and not is_new:
             # This node may not know the bucket yet, and so not its rights either.
             try:
@@ -156,3 +165,22 @@ class S3Api:
             if is_change and call.access.is_guest_writer(call.bucket, call.key):
                 await call.access.look_at_file(call.bucket, call.key)
         return handler
+
+
+def _name_variant(call: S3Call, name: str) -> str:
+    """Return the AWS name of an operation whose route also serves copies or ListObjectsV2."""
+    if name == "ListObjects" and call.query.get("list-type") == "2":
+        return "ListObjectsV2"
+    return OF_COPIES.get(name, name) if b"x-amz-copy-source" in call.fields else name
+
+
+def _add_presigned_headers(call: S3Call) -> None:
+    """Add the headers that an SDK has moved into the query of a presigned URL."""
+    moved = signed_in_query(call.request.head.query)
+    # Anybody could add these to a URL of signature version 2.
+    if not call.is_read and "X-Amz-Signature" in call.query and "Signature" not in call.query:
+        given = {name.lower().encode(): value.encode() for name, value in call.query.items()}
+        moved |= {name: given[name] for name in STORED if name in given}
+        moved |= presigned_checksums(given)
+    for name, value in moved.items():
+        call.fields.setdefault(name, value)

@@ -10,6 +10,9 @@ from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.encryption import check_customer_key, encryption_headers, refuse_on_reads
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.storage_classes import (
+    storage_class_of,
+)
 from dynamo.features.s3.store import S3Store, checksums_of, version_headers
 from dynamo.features.s3.stored_objects import find_allowed
 from dynamo.features.s3.xml import element, xml_answer
@@ -50,7 +53,7 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
         if parts:
             elements.append(_object_parts(call, version, parts))
     if "StorageClass" in asked:
-        elements.append(element("StorageClass", "STANDARD"))
+        elements.append(element("StorageClass", storage_class_of(version.meta)))
     if "ObjectSize" in asked:
         elements.append(element("ObjectSize", version.size))
     answer = xml_answer("GetObjectAttributesResponse", elements)

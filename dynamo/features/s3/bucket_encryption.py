@@ -11,7 +11,7 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, 
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 
@@ -56,7 +56,6 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     default, blocked = (rules[0].find(name) for name in (_DEFAULT, _BLOCKED_TYPES))
     if default is None and blocked is None:
         raise malformed_xml("The rule needs a default encryption, or blocks one.")
-    refuse_others(rules[0], _DEFAULT, _BLOCKED_TYPES, "BucketKeyEnabled")
     has_key = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
     documents = {
         ENCRYPTION: "" if default is None else _read_algorithm(default),

@@ -19,7 +19,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.verbs.client_settings import REGION
-from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
@@ -126,7 +126,6 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     if not body:
         return {}
     root = parse(body, "CreateBucketConfiguration")
-    refuse_others(root, "LocationConstraint", "Tags")
     wanted = child_text(root, "LocationConstraint")
     # A client may be set to any region. It signs with that one, and asks for a bucket there.
     signed = _REGION.search(call.header("authorization") or "")

@@ -70,6 +70,18 @@ class S3Call:
         """The rights of the client."""
         return access_of(self.request)
 
+    @property
+    def is_read(self) -> bool:
+        """True for GET and HEAD."""
+        return self.method in ("GET", "HEAD")
+
+    def is_true(self, name: str) -> bool:
+        """Return a boolean query parameter. Raise `S3Error` if it has another value."""
+        text = self.query.get(name, "").lower()
+        if text not in ("true", "false", ""):
+            raise invalid_argument(f"{name} must be true or false.")
+        return text == "true"
+
     def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
         """Return True if the name of some header begins with one of these prefixes."""
         for name in self.fields:  # noqa: SIM110 - This is much quicker than `any`.

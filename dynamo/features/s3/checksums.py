@@ -96,6 +96,18 @@ def encoded(digest: bytes) -> str:
     return base64.b64encode(digest).decode()
 
 
+def presigned_checksums(parameters: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return the checksums among the parameters of a presigned URL.
+
+    SDKs add the checksum of an empty body when they do not know the content, so that is left out.
+    """
+    return {
+        name: value
+        for name, value in parameters.items()
+        if name in _FIELDS and value != encoded(new_checksum(_FIELDS[name]).digest()).encode()
+    }
+
+
 def read_algorithm(name: str) -> str:
     """Return an algorithm as it is named here. Raise `S3Error` if it is not known."""
     if name.lower() not in SIZES:

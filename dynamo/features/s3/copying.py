@@ -17,9 +17,11 @@ from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.redirects import redirect_meta
+from dynamo.features.s3.storage_classes import (
+    storage_class_meta,
+)
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
 from dynamo.features.s3.stored_objects import ObjectName, find_allowed
-from dynamo.features.s3.unsupported_headers import refuse_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.features.tags.rules import tags_of
@@ -31,7 +33,7 @@ from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import OF_WRITES, evaluate, quote_tags
+from dynamo.rest.conditional_requests import evaluate, quote_tags
 from dynamo.text.moments import timestamp
 
 _SOURCE = b"x-amz-copy-source"
@@ -46,7 +48,6 @@ _CONDITIONS = {
 async def copy(store: S3Store, call: S3Call) -> Answer:
     """Copy an object. Nodes that have its chunks already get no bytes."""
     found, version = await read_source(store, call)
-    refuse_headers(call, makes_object=True, heeded=OF_WRITES)
     replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
     redirect = redirect_meta(call)  # That of the source is not copied, as on AWS.
     changes = (
@@ -66,7 +67,8 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     else:
         kind, meta = version.content_type, shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
-    meta |= redirect | store.events.meta_of_origin(call, version if is_onto_itself else None)
+    meta |= redirect | storage_class_meta(call)
+    meta |= store.events.meta_of_origin(call, version if is_onto_itself else None)
     if key is None:
         key = default_key(bucket)
     require_allowed(bucket, key)

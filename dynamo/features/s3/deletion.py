@@ -17,8 +17,6 @@ from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
 from dynamo.features.access.condition_values import show_to_policy
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.delete_conditions import (
-    ELEMENTS,
-    HEADERS,
     Expected,
     expected_by_element,
     expected_by_headers,
@@ -26,9 +24,8 @@ from dynamo.features.s3.delete_conditions import (
 from dynamo.features.s3.errors import S3Error, code_of, malformed_xml, not_implemented
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import Answer
@@ -63,7 +60,6 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
     call.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call, heeded=HEADERS)
     expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
     with call.request.deleting(call.bucket, call.key, call.version_id):
         done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
@@ -207,7 +203,6 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     If too few nodes could delete one, the whole request fails when all others are done. Clients
     then try again by themselves. Many do not look for errors in an answer with status 200.
     """
-    refuse_unsupported(call)
     data = await read_document(store, call, _DELETE_BYTES_MAX, needs_digest=True)
     root = parse(data, "Delete")
     asked = root.findall("Object")
@@ -216,7 +211,6 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     for each in asked:
         if not child_text(each, "Key"):
             raise malformed_xml("Each Object needs a Key.")
-        require_only(each, "Key", "VersionId", *ELEMENTS)
     await store.coordinator.find_bucket(call.bucket)
     is_quiet, bypass = (
         (child_text(root, "Quiet") or "").lower() == "true",

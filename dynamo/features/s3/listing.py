@@ -11,7 +11,11 @@ from dynamo.features.s3.access.users import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import invalid_argument
+from dynamo.features.s3.minio.listing_metadata import metadata_elements
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.storage_classes import (
+    storage_class_of,
+)
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import Name, element, text, xml_answer
 from dynamo.http.errors import Answer
@@ -34,6 +38,8 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
     encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    if query.get("list-type", "") not in ("", "1", "2"):
+        raise invalid_argument("list-type must be 2, or be left out.")
     is_v2 = query.get("list-type") == "2"
     start = _start_of_v2(call) if is_v2 else _start_of_v1(call)
     page = Page(objects=(), prefixes=(), next=None)
@@ -54,11 +60,12 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
     ]
     elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
     owner_of = owners_in(store, call.known_bucket)
-    shows_owner = not is_v2 or query.get("fetch-owner") == "true"
-    elements += [
-        _entry(listed, encode(listed.key), owner_of(listed.notes) if shows_owner else "")
-        for listed in page.objects
-    ]
+    shows_owner, shows_metadata = call.is_true("fetch-owner") or not is_v2, call.is_true("metadata")
+    for listed in page.objects:
+        optional = owner_of(listed.notes) if shows_owner else ""
+        if shows_metadata:
+            optional += metadata_elements(call, listed.key, listed)
+        elements.append(_entry(listed, encode(listed.key), optional))
     elements += group_elements(page.prefixes, encode)
     return xml_answer("ListBucketResult", elements)
 
@@ -156,10 +163,10 @@ def checksum_kinds(meta: Mapping[str, str]) -> str:
     return kinds
 
 
-def _entry(listed: ListEntry, name: str, owner: str) -> str:
+def _entry(listed: ListEntry, name: str, optional: str) -> str:
     return (
         f"<Contents><Key>{text(name)}</Key>"
         f"<LastModified>{timestamp(listed.modified_ms)}</LastModified>"
         f"<ETag>&quot;{etag_of(listed.etag)}&quot;</ETag>{checksum_kinds(listed.meta)}<Size>{listed.size}</Size>"
-        f"<StorageClass>STANDARD</StorageClass>{owner}</Contents>"
+        f"<StorageClass>{storage_class_of(listed.meta)}</StorageClass>{optional}</Contents>"
     )

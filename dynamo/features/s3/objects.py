@@ -20,6 +20,9 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_headers
+from dynamo.features.s3.storage_classes import (
+    storage_class_headers,
+)
 from dynamo.features.s3.store import (
     META,
     S3Store,
@@ -111,7 +114,7 @@ async def _serve(
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
     stored = meta_headers(version, META)
     stored += encryption_headers(call, version) + redirect_headers(version)
-    stored += version_headers(found.version_id)
+    stored += version_headers(found.version_id) + storage_class_headers(version.meta)
     if version.notes:
         stored += tagging_headers(version) + store.locks.headers_of(version)
     if not call.version_id:

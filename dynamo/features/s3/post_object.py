@@ -20,6 +20,7 @@ from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.errors import DECLARATION, XML, S3Error, invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.xml import child_text, element, parse
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.names import decode_text
@@ -35,7 +36,7 @@ FILENAMES_MAX = 10
 places a small form would fill the memory."""
 
 _HEADERS = re.compile(
-    r"cache-control|content-(?:disposition|encoding|language|type)|expires"
+    r"cache-control|content-(?:disposition|encoding|language|type)|expires|x-minio-.+"
     r"|x-amz-(?!algorithm|content-sha256|credential|date|security-token|signature).+"
 )
 """Matches the fields that have the meaning of a header."""
@@ -68,6 +69,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
         b"transfer-encoding": b"chunked",  # The length of the file is not known yet.
     }
     form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
+    check_headers(form, "PostObject")
     form.known_bucket = await store.coordinator.find_bucket(form.bucket)
     await access_of(request).look_at_file(form.bucket, form.key)
     return _answer(form, fields, await objects.put(store, form))

@@ -113,7 +113,7 @@ def read_tags(tag_set: ElementTree.Element, most: int) -> str:
     pairs = []
     for tag in tag_set:
         name, value = child_text(tag, "Key"), child_text(tag, "Value")
-        if tag.tag != "Tag" or name is None or value is None:
+        if name is None or value is None:
             raise malformed_xml("Each Tag needs a Key and a Value.")
         pairs.append((name, value))
     return _encode(pairs, most)

@@ -15,8 +15,10 @@ from dynamo.features.s3.checksums import DEFAULT
 from dynamo.features.s3.digests import ObjectBody, read_digests
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
 from dynamo.features.s3.redirects import redirect_meta
+from dynamo.features.s3.storage_classes import (
+    storage_class_meta,
+)
 from dynamo.features.s3.store import S3Store, stored_meta
-from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
@@ -36,10 +38,8 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     """Return the upload of a PUT.
 
     `key` is the key to encrypt it with, as in `Upload`. `algorithm` is that of a part's checksum,
-    which is computed in any case. Without it, the client chooses. Raise `S3Error` for a header that
-    asks for something that is not supported.
+    which is computed in any case. Without it, the client chooses.
     """
-    refuse_unsupported(call, makes_object=not algorithm, heeded=() if algorithm else OF_WRITES)
     content, sent = _content(call, needs_length=True), read_digests(call)
     if not (algorithm or sent.checksums or sent.announced):
         algorithm = DEFAULT
@@ -47,7 +47,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
-        meta=stored_meta(call.fields) | redirect_meta(call),
+        meta=stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call),
         key=key,
         describe=partial(body.describe, key),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.features.s3.access.users import author_element, owners_in
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
-from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
+from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml
 from dynamo.features.s3.listing import (
     KEYS_MAX,
     Encoder,
@@ -14,7 +14,11 @@ from dynamo.features.s3.listing import (
     group_elements,
     name_encoder,
 )
+from dynamo.features.s3.minio.listing_metadata import metadata_elements
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.storage_classes import (
+    storage_class_of,
+)
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
@@ -45,8 +49,6 @@ async def get_versioning(store: S3Store, call: S3Call) -> Answer:
 async def put_versioning(store: S3Store, call: S3Call) -> Answer:
     """Enable versioning, or suspend it. Old versions stay in both cases."""
     root = parse(await read_document(store, call), "VersioningConfiguration")
-    if child_text(root, "MfaDelete") == "Enabled":
-        raise not_implemented("MfaDelete is not supported.")
     status = child_text(root, "Status")
     if status is None:
         raise S3Error(
@@ -116,12 +118,17 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
     owner_of = owners_in(store, call.known_bucket)
-    elements += [_entry(each, encode, owner_of(each.version.notes)) for each in page.versions]
+    shows_metadata = call.is_true("metadata")
+    for each in page.versions:
+        metadata = ""
+        if shows_metadata and not each.is_delete_marker:
+            metadata = metadata_elements(call, each.key, each.version, is_latest=each.is_latest)
+        elements.append(_entry(each, encode, owner_of(each.version.notes), metadata))
     elements += group_elements(page.prefixes, encode)
     return xml_answer("ListVersionsResult", elements)
 
 
-def _entry(listed: FileVersion, encode: Encoder, owner: str) -> str:
+def _entry(listed: FileVersion, encode: Encoder, owner: str, metadata: str) -> str:
     """Return the element for a version or a delete marker."""
     version = listed.version
     if listed.is_delete_marker and (author := author_of(version)):
@@ -139,6 +146,7 @@ def _entry(listed: FileVersion, encode: Encoder, owner: str) -> str:
         element("ETag", f'"{etag_of(version.etag)}"'),
         checksum_kinds(version.meta),
         element("Size", version.size),
-        element("StorageClass", "STANDARD"),
+        element("StorageClass", storage_class_of(version.meta)),
+        metadata,
     ]
     return element("Version", None, *elements)

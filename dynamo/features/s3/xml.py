@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, malformed_xml, not_implemented
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error, not_implemented
+from dynamo.features.s3.validation.documents import check_document
 from dynamo.http.errors import Answer
 from dynamo.text.xml_tree import read_tree
 
@@ -68,8 +69,8 @@ def parse(
 ) -> ElementTree.Element:
     """Return the root element of a request's XML, without namespaces.
 
-    Raise `S3Error` with the code `error` if it is no XML, has another root or too many elements, or
-    declares a document type.
+    Raise `S3Error` with the code `error` if it is no XML, has another root or too many elements,
+    declares a document type, or does not follow its schema (`validation.documents`).
     """
     # An attribute has two quotes. The names of objects may have many other characters `=`.
     quotes = data.count(b'"') + data.count(b"'")
@@ -81,15 +82,13 @@ def parse(
         raise S3Error(400, error, f"The body is not valid XML. It {why}.") from None
     if found.tag != root:
         raise S3Error(400, error, f"The body must be a {root} element.")
+    check_document(found, error)
     return found
 
 
 def child_text(parent: ElementTree.Element, name: str) -> str | None:
     """Return the text of a child element, or None if there is no such child."""
-    child = parent.find(name)
-    if child is not None and len(child):
-        raise malformed_xml(f"{name} has a text, but no elements of its own.")
-    return None if child is None else child.text or ""
+    return parent.findtext(name)
 
 
 def require_only(

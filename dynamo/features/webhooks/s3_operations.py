@@ -22,8 +22,6 @@ from dynamo.features.s3.xml import (
     child_text,
     element,
     parse,
-    refuse_others,
-    require_only,
     xml_answer,
 )
 from dynamo.features.webhooks.registry import WebhookRegistry
@@ -81,7 +79,6 @@ class Notifications:
         """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
         call.access.require("configure", call.bucket)
         root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
-        refuse_others(root, *_FORMS)
         if len(root) > RULES_MAX:
             raise invalid_argument(f"A bucket has at most {RULES_MAX} rules for events.")
         rules = [_read_rule(each, store.new_id()) for each in root]
@@ -135,7 +132,6 @@ def _refuse_expiries(rules: list[EventRule]) -> None:
 
 def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
     form = _FORMS[entry.tag]
-    require_only(entry, "Id", form, "Filter", repeated=("Event",))
     arn, rule_id = (child_text(entry, form) or "").strip(), child_text(entry, "Id") or spare_id
     if not _ARN.fullmatch(arn):
         raise invalid_argument(
@@ -157,13 +153,8 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
 
 def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
     """Return the prefix and the suffix of a rule, as far as it has them."""
-    for each in entry.findall("Filter"):
-        require_only(each, "S3Key")
-    for each in entry.findall("Filter/S3Key"):
-        require_only(each, repeated=("FilterRule",))
     found: dict[str, str] = {}
     for each in entry.findall("Filter/S3Key/FilterRule"):
-        require_only(each, "Name", "Value")
         name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
         if name not in ("prefix", "suffix") or name in found:
             raise invalid_argument(

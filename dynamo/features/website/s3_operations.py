@@ -12,7 +12,7 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.website.rules import (
     REDIRECT_STATUSES,
     RULES_MAX,
@@ -63,9 +63,7 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 
 def _read_site(root: ElementTree.Element) -> Website:
-    require_only(root, _ALL, "IndexDocument", "ErrorDocument", "RoutingRules")
     if (everything := root.find(_ALL)) is not None:
-        require_only(everything, "HostName", "Protocol")
         moved = _read_redirect(everything)
         if len(root) > 1 or not moved.host:
             raise invalid_argument(f"{_ALL} needs a HostName, and nothing can stand beside it.")
@@ -75,7 +73,6 @@ def _read_site(root: ElementTree.Element) -> Website:
     listed = root.find("RoutingRules")
     if listed is None:
         return Website(index, error)
-    require_only(listed, repeated=("RoutingRule",))
     if len(listed) > RULES_MAX:
         raise invalid_request(f"A site has at most {RULES_MAX} routing rules.")
     return Website(index, error, tuple(map(_read_rule, listed)))
@@ -85,23 +82,19 @@ def _page(root: ElementTree.Element, name: str, child: str) -> str:
     found = root.find(name)
     if found is None:
         return ""
-    require_only(found, child)
     return child_text(found, child) or ""
 
 
 def _read_rule(rule: ElementTree.Element) -> RedirectRule:
-    require_only(rule, "Condition", "Redirect")
     target, condition = rule.find("Redirect"), rule.find("Condition")
     if target is None or not len(target):
         raise malformed_xml("A RoutingRule needs a Redirect that changes something.")
     replacing = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
-    require_only(target, "HostName", "Protocol", "HttpRedirectCode", *replacing)
     redirect = _read_redirect(target)
     if redirect.key is not None and redirect.prefix is not None:
         raise invalid_request("A Redirect has {} or {}, but not both.".format(*replacing))
     if condition is None:
         return RedirectRule(redirect)
-    require_only(condition, "KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
     error = _read_status(condition, "HttpErrorCodeReturnedEquals", (403, 404), "403 or 404")
     return RedirectRule(redirect, child_text(condition, "KeyPrefixEquals"), error)
 

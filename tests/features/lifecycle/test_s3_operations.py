@@ -42,7 +42,7 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
         ),
         ([RULE + "<Transition><Days>1</Days></Transition>"], (501, "NotImplemented")),
         ([RULE + "<Transition><Date>20300101</Date></Transition>"], (400, "MalformedXML")),
-        ([RULE + NONCURRENT.format(NEWER)], (400, "InvalidArgument")),
+        ([RULE + NONCURRENT.format(NEWER.replace("3", "0"))], (400, "InvalidArgument")),
         # To skip a part of each of these rules would delete more than it says.
         *(
             ([rule], (400, "MalformedXML"))
@@ -79,6 +79,18 @@ def test_objects_expire_by_the_rules_of_their_bucket(store: Store) -> None:
     store.s3.cluster.pass_time(2.5 * DAY_S)
     assert keys_of(store.ask("GET", bucket)) == ["new/k"]
     assert store.ask("DELETE", f"{bucket}?lifecycle").status == 204
+
+
+def test_a_rule_may_limit_only_the_number_of_old_versions(store: Store) -> None:
+    bucket = store.bucket()
+    rules = lifecycle(RULE + NONCURRENT.format(NEWER))
+    assert store.ask("PUT", f"{bucket}?lifecycle", rules).status == 200
+    assert NONCURRENT.format(NEWER).encode() in store.ask("GET", f"{bucket}?lifecycle").body
+    for _ in range(6):
+        store.put(f"{bucket}/old/k")
+    before = store.ask("GET", f"{bucket}?versions").texts("Version/VersionId")
+    store.s3.cluster.pass_time(2.5 * DAY_S)
+    assert store.ask("GET", f"{bucket}?versions").texts("Version/VersionId") == before[:4]
 
 
 def test_copies_and_joined_objects_tell_when_they_expire(store: Store) -> None:

@@ -39,7 +39,7 @@ def test_the_address_of_a_namespace_does_not_matter(address: bytes) -> None:
 
 
 def test_a_mark_of_the_byte_order_does_no_harm() -> None:
-    assert parse("\ufeff<Tagging>ü</Tagging>".encode(), "Tagging").text == "ü"
+    assert parse("\ufeff<Delete><Quiet>ü</Quiet></Delete>".encode(), "Delete")[0].text == "ü"
 
 
 def test_the_longest_list_of_parts_is_read() -> None:

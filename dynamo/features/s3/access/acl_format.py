@@ -19,7 +19,7 @@ from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
 from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_parts
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.errors import Answer
 
 CANNED = "x-amz-acl"
@@ -107,7 +107,6 @@ def acl_of_body(data: bytes, owner: str, users: Users) -> Acl:
         raise _malformed("The ACL needs an Owner and an AccessControlList.")
     if find_user(users, child_text(named, "ID") or "") != owner:
         raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
-    require_only(listed, repeated=("Grant",), error="MalformedACLError")
     grants = []
     for grant in listed:
         grantee, permission = grant.find("Grantee"), child_text(grant, "Permission")

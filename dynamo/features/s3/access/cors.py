@@ -24,7 +24,7 @@ from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import Answer
 from dynamo.http.request_head import FIELDS_MAX
@@ -96,7 +96,6 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put(store: S3Store, call: S3Call) -> Answer:
     root = parse(await read_document(store, call), "CORSConfiguration")
-    require_only(root, repeated=("CORSRule",))
     rules = [_read_rule(each) for each in root]
     if not 0 < len(rules) <= RULES_MAX:
         raise malformed_xml(f"A bucket has 1 to {RULES_MAX} CORS rules.")
@@ -122,9 +121,6 @@ async def _rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
 
 def _read_rule(rule: ElementTree.Element) -> CorsRule:
     known = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
-    others = {child.tag for child in rule} - known - {"MaxAgeSeconds"}
-    if others:
-        raise malformed_xml(f"A CORSRule has no element {min(others)}.")
     texts = {name: tuple(each.text or "" for each in rule.findall(name)) for name in known}
     if not texts["AllowedOrigin"] or not texts["AllowedMethod"]:
         raise malformed_xml("A CORSRule needs an AllowedOrigin and an AllowedMethod.")

@@ -32,7 +32,6 @@ from dynamo.features.s3.multipart.rights import require_going_on
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, join_chunks, remove_upload
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
-from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.features.s3.uploads import read_condition, read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import list_file_versions
@@ -45,7 +44,6 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import list_key
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
-from dynamo.rest.conditional_requests import OF_WRITES
 from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -83,7 +81,6 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     the object was stored, the upload is deleted all the same.
     """
     await require_going_on(call, partial(_find_upload_or_object, store, call), makes_object=True)
-    refuse_unsupported(call, heeded=OF_WRITES)
     claimed_checksums(call.fields)  # Refuse a malformed checksum before all parts are read.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
@@ -181,7 +178,6 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
     If the same request comes again, because its answer was lost, it succeeds again.
     """
     call.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call)
     attempt = read_attempt(call.request)
     try:
         upload = await find_upload(store, call)

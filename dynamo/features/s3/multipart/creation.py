@@ -15,8 +15,10 @@ from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_meta
+from dynamo.features.s3.storage_classes import (
+    storage_class_meta,
+)
 from dynamo.features.s3.store import S3Store, stored_meta
-from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
@@ -35,10 +37,9 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     If the same request comes again, because its answer was lost, the answer names the same upload.
     """
     meta = require_beginning(call)
-    refuse_unsupported(call, makes_object=True)
     key, chosen = read_key(call), _read_choice(call)
     bucket = call.known_bucket
-    meta |= stored_meta(call.fields) | redirect_meta(call)
+    meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if chosen is not None:
         meta[CHECKSUM_META] = " ".join(chosen)
     upload = Upload(

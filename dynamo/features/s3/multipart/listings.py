@@ -15,6 +15,9 @@ from dynamo.features.s3.multipart.pending import (
 )
 from dynamo.features.s3.multipart.stored_parts import find_parts
 from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.storage_classes import (
+    storage_class_of,
+)
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
@@ -27,7 +30,6 @@ from dynamo.text.moments import timestamp
 
 _LIST_MAX = 1000
 _NUMBER_MAX = 2**31 - 1
-_STORAGE_CLASS = element("StorageClass", "STANDARD")
 
 operations = Operations()
 
@@ -51,7 +53,7 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
         element("Key", call.key),
         element("UploadId", upload.id),
         *owners(upload.version.notes),
-        _STORAGE_CLASS,
+        element("StorageClass", storage_class_of(upload.version.meta)),
         element("PartNumberMarker", after),
         element("NextPartNumberMarker", _number(shown[-1]) if shown else 0),
         element("MaxParts", limit),
@@ -141,7 +143,7 @@ def _upload(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) 
         element("Key", name),
         element("UploadId", upload_id),
         *owners,
-        _STORAGE_CLASS,
+        element("StorageClass", storage_class_of(entry.meta)),
         element("Initiated", timestamp(entry.modified_ms)),
     ]
     if chosen is not None:
