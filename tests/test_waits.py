@@ -22,23 +22,23 @@ def rows(heading: str) -> list[list[str]]:
 def test_no_tasks_wait_for_each_other_in_a_circle() -> None:
     """Otherwise a cluster could stand still for ever."""
     waits = TopologicalSorter()
-    for who, what, *_ in rows("Waits for each other"):
+    for who, what, *_ in rows("Waits between tasks"):
         waits.add(who, what)
     order = list(waits.static_order())
-    assert order.index("refill") < order.index("removal")
+    assert order.index("disk recovery") < order.index("removal")
 
 
 def test_the_tables_use_the_names_that_the_page_explains() -> None:
     """A misspelt name would hide a circle."""
     explained = set(re.findall(r"^- \*\*(.+?)\*\*:", PAGE, re.M))
-    assert {name for row in rows("Waits for each other") for name in row[:2]} == explained
-    assert {row[0] for row in rows("Waits for members that are away")} <= explained
+    assert {name for row in rows("Waits between tasks") for name in row[:2]} == explained
+    assert {row[0] for row in rows("Waits for members that are down")} <= explained
 
 
 def test_every_row_of_the_page_is_complete() -> None:
     """Its columns include the reason of the wait and what ends it."""
-    assert all(len(row) == 5 and all(row) for row in rows("Waits for each other"))
-    assert all(len(row) == 4 and all(row) for row in rows("Waits for members that are away"))
+    assert all(len(row) == 5 and all(row) for row in rows("Waits between tasks"))
+    assert all(len(row) == 4 and all(row) for row in rows("Waits for members that are down"))
 
 
 @pytest.mark.parametrize("place", sorted(set(re.findall(r"`(dynamo[\w.]+:[\w.]+)`", PAGE))))
