@@ -102,7 +102,7 @@ def main() -> None:
                         earlier[name] += costs[name]
             trees = dict(reversed(trees.items()))
     head = ["4 KiB, TLS" if arguments.tls else "4 KiB", "nodes", "bucket"]
-    head += [f"CPU µs at {commit}", HERE, "ratio", "a second", HERE, "p50 ms", HERE]
+    head += [f"CPU µs at {commit}", HERE, "ratio", "requests/s", HERE, "p50 ms", HERE]
     rows = [[*case, *figures(costs[commit], costs[HERE])] for case, costs in found.items()]
     publish(format_table(head, rows, labels=3), arguments.page, "against")
 

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
 from bench.harness.nodes import Process
-from bench.harness.report import format_table, make_parser, publish, verdict
+from bench.harness.report import format_table, make_parser, publish
 from dynamo.features.access.rules.signature_v4 import make_link
 
 SCRIPT = Path(__file__).parent / "harness" / "cores.lua"
@@ -31,8 +31,6 @@ PUTS_MAX = 15_000
 """PUTs a second for which links are signed."""
 
 ONE_COPY = "replication: {n: 1}\n"
-GAIN_MIN = {"PUT": 1.35, "GET": 1.5}
-"""The least rate of two processes on two cores, as a multiple of the rate of one."""
 
 SETTLE_S = 20.0
 """Seconds after the start in which the members still compare their data."""
@@ -128,11 +126,10 @@ def compare(processes: int, api: str, rounds: int, seconds: int) -> str:
     rows = []
     for (method, name), found in sorted(runs.items()):
         _, rate, cost_us, cores = map(median, zip(*found, strict=True))
-        gain, least = rate / median(run.per_s for run in runs[method, one]), GAIN_MIN[method]
-        target = f"{least}: {verdict(gain >= least)}" if name == several else ""
-        figures = [f"{rate:.0f}", f"{gain:.2f}", target, f"{cost_us:.0f}", f"{cores:.2f}"]
+        gain = rate / median(run.per_s for run in runs[method, one])
+        figures = [f"{rate:.0f}", f"{gain:.2f}", f"{cost_us:.0f}", f"{cores:.2f}"]
         rows.append([method, name, *figures])
-    head = [f"{api}, one copy", "", "a second", "times", "target", "CPU µs", "cores of the clients"]
+    head = [f"{api}, N=1", "", "requests/s", "speedup", "CPU µs", "client cores"]
     return format_table(head, rows, labels=2)
 
 

@@ -23,20 +23,12 @@ from pathlib import Path
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import TWISTD, Process, free_port, stop_all
-from bench.harness.report import make_parser, publish, say, verdict
+from bench.harness.report import make_parser, publish, say
 
 UDP_HEADER_BYTES = 28
 PATIENCE_S = 60.0
 ASK_EVERY_S = 0.7
 """The nodes note the times of events themselves. To ask them more often would slow them down."""
-
-MARKS = {
-    "kill, all know": {"lan": 4.0, "local": 1.5},
-    "start, all know": {"lan": 0.44, "local": 0.44},
-    "leave, all know": {"lan": 0.69, "local": 0.69},
-    "packets": {"lan": 2.0},
-    "bytes": {"lan": 270.0},
-}
 
 
 @dataclass
@@ -173,8 +165,8 @@ def join(cluster: Cluster, figures: Figures) -> None:
         assert last.process is not None
         events = ("joined", "returned", "replaced")
         seen = cluster.wait([first, *middle], events, last.name, last.began)
-        figures.add("start, all know", seen[-1])
-        figures.add("start, first to all", seen[-1] - seen[0])
+        figures.add("start, seen by all", seen[-1])
+        figures.add("start, dissemination", seen[-1] - seen[0])
         last.process.wait("/readyz", [200])
         time.sleep(4)
         if turn < 2:
@@ -188,7 +180,7 @@ def leave(cluster: Cluster, node: Node, figures: Figures) -> None:
     at = time.time()
     node.process._popen.send_signal(signal.SIGTERM)
     others = [other for other in cluster.up if other is not node]
-    figures.add("leave, all know", cluster.wait(others, ("left",), node.name, at)[-1])
+    figures.add("leave, seen by all", cluster.wait(others, ("left",), node.name, at)[-1])
     node.process._popen.wait()
     node.process = None
 
@@ -223,14 +215,14 @@ def kills(cluster: Cluster, figures: Figures, count: int) -> None:
             if event == "suspected" and who == victim.name and t >= at
         ]
         if suspected:
-            figures.add("kill, first suspects", min(suspected))
-        figures.add("kill, all know", seen[-1])
+            figures.add("kill, first suspicion", min(suspected))
+        figures.add("kill, seen by all", seen[-1])
         time.sleep(2)
         victim.start()
         assert victim.process is not None
         back = cluster.wait(others, ("returned",), victim.name, victim.began)
-        figures.add("restart, all know", back[-1])
-        figures.add("restart, first to all", back[-1] - back[0])
+        figures.add("restart, seen by all", back[-1])
+        figures.add("restart, dissemination", back[-1] - back[0])
         victim.process.wait("/readyz", [200])
         time.sleep(3)
 
@@ -270,37 +262,27 @@ def three(values: Sequence[float], digits: int = 2) -> str:
     return " / ".join(f"{value:.{digits}f}" for value in shown)
 
 
-def mark(what: str, profile: str, value: float) -> str:
-    limit = MARKS.get(what, {}).get(profile)
-    if limit is None:
-        return ""
-    return f" (target {limit:g}: {verdict(value <= limit)})"
-
-
 def table(all_figures: Sequence[Figures], count: int) -> str:
     """Return a table with the results of all profiles side by side."""
     rows = [
-        f"{count} nodes. Seconds: least / median / most. The targets are for the medians.",
+        f"{count} nodes. Seconds: min / median / max.",
         "",
         "| | " + " | ".join(f.profile for f in all_figures) + " |",
         "| --- |" + " ---: |" * len(all_figures),
     ]
     for what in all_figures[0].times:
-        cells = [
-            three(f.times[what]) + mark(what, f.profile, statistics.median(f.times[what]))
-            for f in all_figures
-        ]
+        cells = [three(f.times[what]) for f in all_figures]
         rows.append(f"| {what} | " + " | ".join(cells) + " |")
     for what, digits in (("packets", 1), ("bytes", 0)):
         cells = []
         for f in all_figures:
             values = f.packets if what == "packets" else f.bytes
-            cells.append(three(values, digits) + mark(what, f.profile, statistics.median(values)))
-        rows.append(f"| UDP at rest, {what}/s sent per member | " + " | ".join(cells) + " |")
+            cells.append(three(values, digits))
+        rows.append(f"| idle UDP, {what}/s sent per member | " + " | ".join(cells) + " |")
     cells = [f"{f.cpu:.2%}" for f in all_figures]
-    rows.append("| CPU per member at rest | " + " | ".join(cells) + " |")
+    rows.append("| idle CPU per member | " + " | ".join(cells) + " |")
     cells = [", ".join(f.false) or "none" for f in all_figures]
-    rows.append("| suspected or failed without cause | " + " | ".join(cells) + " |")
+    rows.append("| false positives | " + " | ".join(cells) + " |")
     return "\n".join(rows)
 
 

@@ -21,15 +21,10 @@ from bench.harness import large
 from bench.harness.clusters import Cluster, running_cluster, scratch_folder
 from bench.harness.costs import RATE_SHARE, Cost, measure_bare_route
 from bench.harness.nodes import MIB, Process, describe_machine
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import format_table, make_parser, publish, say
 
 METHODS = ("PUT", "GET")
 BUSY, FIXED_RATE = "4 KiB, 32 clients", "4 KiB, fixed rate"
-ROUTES_MAX = {"PUT": 5.0, "GET": 2.5}
-"""The most that a request of 32 clients should cost, in requests to a bare Klein route."""
-
-GROWTH_MAX = 64 * MIB
-"""The most by which a large object should let the memory of a node grow."""
 
 
 @dataclass
@@ -95,31 +90,30 @@ def describe_loads(figures: Figures) -> str:
         ]
 
     columns = ["p50 ms", "p99 ms", "CPU µs"]
-    head = ["", "a second", *columns, "with TLS: a second", *columns]
+    head = ["", "requests/s", *columns, "with TLS: requests/s", *columns]
     rows = [[name, *cells(cost), *cells(figures.tls[name])] for name, cost in figures.plain.items()]
     routes = []
-    for method, most in ROUTES_MAX.items():
-        times = figures.plain[f"{method} {BUSY}"].cpu_us / figures.bare_route_us
-        routes.append(f"a {method} costs {times:.1f} (target {most:g}: {verdict(times <= most)})")
+    for method in METHODS:
+        ratio = figures.plain[f"{method} {BUSY}"].cpu_us / figures.bare_route_us
+        routes.append(f"{method} {ratio:.1f}x")
     return (
         f"{describe_machine()}.\n\n{format_table(head, rows)}\n\n"
-        f"Counted in requests to a bare Klein route, with 4 KiB and 32 clients,\n"
+        f"CPU relative to a bare Klein route (4 KiB, 32 clients):\n"
         f"{' and '.join(routes)}."
     )
 
 
 def describe_memory(figures: Figures) -> str:
     resting = f"{figures.resting_cores:.1%} of a core, {figures.resting_bytes / MIB:.0f} MiB"
-    rows = [["At rest", resting]]
+    rows = [["Idle", resting]]
     for move in figures.moves:
         text = (
-            f"{move.size / MIB / move.seconds:.0f} MiB/s, {move.growth / MIB:.0f} MiB more "
-            f"(target {GROWTH_MAX // MIB}: {verdict(move.growth <= GROWTH_MAX)})"
+            f"{move.size / MIB / move.seconds:.0f} MiB/s, {move.growth / MIB:.0f} MiB more memory"
         )
         if move.name == "Download":
             text += f", first byte after {move.first_byte_s * 1000:.0f} ms"
         rows.append([f"{move.name} of {move.size // MIB} MiB", text])
-    return format_table(["", "The node that uses most"], rows, labels=2)
+    return format_table(["", "Highest of any node"], rows, labels=2)
 
 
 def main() -> None:

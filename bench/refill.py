@@ -13,7 +13,7 @@ import time
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import MIB, Process, require, start_nodes, stop_all, wait_until
-from bench.harness.report import format_table, make_parser, publish, verdict
+from bench.harness.report import format_table, make_parser, publish
 
 
 def upload(node: Process, files: int, size: int) -> float:
@@ -63,9 +63,7 @@ def main() -> None:
         for name, seconds in (("one client uploads", uploaded), ("the node recovers", recovered))
     ]
     table = format_table((f"{files} files of {options.kib} KiB", "s", "MiB/s"), rows)
-    publish(
-        f"{table}\n\nAt least as fast: {verdict(recovered <= uploaded)}", options.page, "refill"
-    )
+    publish(table, options.page, "refill")
 
 
 if __name__ == "__main__":

@@ -82,7 +82,7 @@ def describe(rows: list[tuple[int, int, int]], runs_of: Callable[[int], int]) ->
         balance, join, leave, seconds = measure(size, partitions, runs, zones)
         figures = [f"{balance:.2f}", f"{join:.2f}", f"{leave:.2f}", f"{seconds:.2f}"]
         found.append([size, zones, partitions, round(partitions * COPIES / size), *figures])
-    head = ["nodes", "zones", "Q", "copies a node", "efficiency", "join", "leave", "build, s"]
+    head = ["nodes", "zones", "Q", "replicas per node", "efficiency", "join", "leave", "build, s"]
     return format_table(head, found, labels=0)
 
 

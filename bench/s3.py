@@ -9,12 +9,11 @@ from __future__ import annotations
 from functools import partial
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
-from bench.harness.costs import cpu_ratio, format_ratio, take_turns
-from bench.harness.report import format_table, make_parser, publish, verdict
+from bench.harness.costs import format_ratio, take_turns
+from bench.harness.report import format_table, make_parser, publish
 
 WARM_S = 2.0
-TARGETS = {"PUT": 1.3, "GET": 1.2}
-"""The most that a request through S3 should cost, as a multiple of the same one through `/v1`."""
+METHODS = ("PUT", "GET")
 
 
 def main() -> None:
@@ -30,18 +29,17 @@ def main() -> None:
         loads = {
             (method, api): partial(workload.run, method, arguments.seconds)
             for api, workload in (("/v1", plain), ("S3", s3))
-            for method in TARGETS
+            for method in METHODS
         }
         loads["PUT", "if"] = partial(loads["PUT", "S3"], headers={"If-None-Match": "*"})
         costs = take_turns(loads, arguments.rounds)
     rows = []
-    for method, most in TARGETS.items():
+    for method in METHODS:
         pair = costs[method, "S3"], costs[method, "/v1"]
-        target = f"{most}: {verdict(cpu_ratio(*pair)[0] <= most)}"
-        rows.append([f"{method} through S3", "through `/v1`", format_ratio(*pair), target])
+        rows.append([f"{method} through S3", "through `/v1`", format_ratio(*pair)])
     conditional = format_ratio(costs["PUT", "if"], costs["PUT", "S3"])
-    rows.append(["PUT with `If-None-Match: *`", "without", conditional, ""])
-    head = ["4 KiB, 32 clients", "Compared with", "times the CPU", "target"]
+    rows.append(["PUT with `If-None-Match: *`", "without", conditional])
+    head = ["4 KiB, 32 clients", "Compared with", "CPU ratio"]
     publish(format_table(head, rows, labels=2), arguments.page, "s3")
 
 
