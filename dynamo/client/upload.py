@@ -7,7 +7,6 @@ import os
 import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
-from mimetypes import MimeTypes
 from typing import BinaryIO
 
 from blake3 import blake3
@@ -16,6 +15,7 @@ from dynamo.client.download import BLOCK, Download, FileReplaced
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.places import StoredPath
+from dynamo.text.media_types import guess_media_type
 
 Count = Callable[[int], None]
 """Takes the number of bytes of the file that were copied so far. If a copy begins anew, the number
@@ -30,8 +30,6 @@ _STORED = re.compile(
     r"content-(type|encoding|language|disposition)|cache-control|expires|x-dynamo-meta-.*", re.I
 )
 """Matches the headers that belong to a stored file."""
-
-_types = MimeTypes()
 
 
 def upload(client: NodeClient, path: str, place: StoredPath, count: Count) -> NodeAnswer:
@@ -153,7 +151,7 @@ def _put(
 
 
 def _guess_type(name: str) -> dict[str, str]:
-    kind, packed = _types.guess_type(name)
+    kind, packed = guess_media_type(name)
     return {"Content-Type": kind} if kind and not packed else {}
 
 

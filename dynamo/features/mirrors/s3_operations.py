@@ -41,8 +41,6 @@ from dynamo.features.s3.xml import (
     child_text,
     element,
     parse,
-    refuse_others,
-    require_only,
     xml_answer,
 )
 from dynamo.http.errors import Answer
@@ -77,7 +75,6 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     """Give a bucket one mirror for each rule, in place of those that it has."""
     call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
-    require_only(root, "Role", repeated=("Rule",))
     remotes, role = read_remotes(store.coordinator.buckets.table), child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
     if not mirrors:
@@ -100,12 +97,8 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 def _read_rule(
     rule: Element, role: str, bucket: Bucket, remotes: Mapping[str, Remote]
 ) -> MirrorRule:
-    switches = ("DeleteMarkerReplication", "DeleteReplication", "ExistingObjectReplication")
-    known = ("ID", "Priority", "Status", "Prefix", "Filter", "Destination", *switches)
-    require_only(rule, *known, "SourceSelectionCriteria")
     for criteria in rule.findall("SourceSelectionCriteria"):
         # No version here counts as a replica, so either status of that switch is true.
-        require_only(criteria, "ReplicaModifications", "SseKmsEncryptedObjects")
         _refuse_enabled(criteria, "SseKmsEncryptedObjects")
         _is_enabled(criteria.find("ReplicaModifications"))
     if not _is_enabled(rule.find("ExistingObjectReplication")):
@@ -134,6 +127,8 @@ def _read_deletes(rule: Element) -> Deletes:
         (switch := rule.find(name)) is not None and _is_enabled(switch)
         for name in ("DeleteMarkerReplication", "DeleteReplication")
     )
+    if versions and not markers:
+        raise not_implemented("DeleteReplication needs DeleteMarkerReplication to be Enabled.")
     return "none" if not markers else "all" if versions else "markers"
 
 
@@ -148,10 +143,9 @@ def _read_prefix(rule: Element) -> str:
         return child_text(rule, "Prefix") or ""
     if rule.find("Prefix") is not None:
         raise malformed_xml("A Rule has either a Prefix or a Filter.")
-    found = found[0] if len(found) == 1 and found[0].tag == "And" else found
-    refuse_others(found, "Prefix")
-    require_only(found, "Prefix")
-    return child_text(found, "Prefix") or ""
+    if len(found) > 1:
+        raise malformed_xml("A Filter has either a Prefix or an And.")
+    return found.findtext(".//Prefix", "")
 
 
 def _read_destination(
@@ -160,7 +154,6 @@ def _read_destination(
     """Return the remote, the bucket there, and the ARN of that as the client has written it."""
     if destination is None:
         raise malformed_xml("Each Rule needs a Destination.")
-    refuse_others(destination, "Bucket", "Account", "StorageClass", "Metrics", "ReplicationTime")
     for name in ("Metrics", "ReplicationTime"):
         _refuse_enabled(destination, name)
     if child_text(destination, "StorageClass") not in (None, "STANDARD"):

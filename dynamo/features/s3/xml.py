@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, not_implemented
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error
 from dynamo.features.s3.validation.documents import check_document
 from dynamo.http.errors import Answer
 from dynamo.text.xml_tree import read_tree
@@ -89,36 +88,6 @@ def parse(
 def child_text(parent: ElementTree.Element, name: str) -> str | None:
     """Return the text of a child element, or None if there is no such child."""
     return parent.findtext(name)
-
-
-def require_only(
-    parent: ElementTree.Element,
-    *single: str,
-    repeated: Collection[str] = (),
-    error: str = "MalformedXML",
-) -> None:
-    """Raise `S3Error` with the code `error` unless an element has only the children that it may.
-
-    Those in `single` may be there once. To skip a mistyped element could delete more than was
-    meant.
-    """
-    if (parent.text or "").strip():
-        raise S3Error(400, error, f"{parent.tag} has elements, but no text of its own.")
-    for name, count in Counter(child.tag for child in parent).items():
-        if name in repeated:
-            continue
-        if name not in single:
-            known = ", ".join((*single, *repeated))
-            raise S3Error(400, error, f"{parent.tag} has no element {name}. It can have: {known}.")
-        if count > 1:
-            raise S3Error(400, error, f"{parent.tag} can have the element {name} only once.")
-
-
-def refuse_others(parent: ElementTree.Element, *known: str) -> None:
-    """Raise `S3Error` if an element has an unknown child, because nothing would obey it."""
-    others = sorted({child.tag for child in parent} - set(known))
-    if others:
-        raise not_implemented(f"{others[0]} in a {parent.tag} is not supported.")
 
 
 def read_date(text: str, code: str) -> int:

@@ -1,0 +1,10 @@
+"""The media types that `dynamo cp` stores."""
+
+from __future__ import annotations
+
+from dynamo.text.media_types import guess_media_type
+
+
+def test_the_files_of_a_web_site_have_a_type() -> None:
+    found = [guess_media_type(name)[0] for name in ("a.webp", "b/C.WOFF2", "d.html", "e.unknown")]
+    assert found == ["image/webp", "font/woff2", "text/html", None]
