@@ -59,6 +59,7 @@ setup(
     ],
     extras_require={
         "sim": SIM,
+        "docs": ["sphinx>=9.0", "myst-parser>=5.0", "furo>=2025.12.19"],
         "dev": [
             *SIM,
             "pytest>=8.3",

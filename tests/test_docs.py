@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from docs.command_reference import render_commands
+
 ROOT = Path(__file__).parent.parent
 PAGES = sorted(str(p.relative_to(ROOT)) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
@@ -67,3 +69,8 @@ def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
     names = re.findall(r"`((?!dynamo/|tests/|conf/)\w+/[\w./]+)`", text)
     assert "model/record.py" in names
     assert [name for name in names if not (ROOT / "dynamo" / "kernel" / name).exists()] == []
+
+
+def test_the_command_reference_has_nested_subcommands_with_their_options() -> None:
+    section = render_commands().split("\n### dynamo ring remove\n")[1].split("\n#")[0]
+    assert "--accept-loss" in section

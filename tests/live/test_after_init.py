@@ -51,7 +51,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 
 
 def test_the_commands_about_keys_print_what_the_page_shows(machine: Machine) -> None:
-    steps = read_sections(ROOT / "docs/reference/api.md")["Keys"]
+    steps = read_sections(ROOT / "docs/reference/api.md")["Authentication"]
     (machine.folder / "keys.sh").write_text(make_script(steps))
     printed = machine.run("env -u NODE -u DYNAMO_KEY -u DYNAMO_CA bash keys.sh")
     assert find_differences(steps, printed) == []

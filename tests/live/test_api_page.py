@@ -18,13 +18,13 @@ from tests.support.transcripts import Step, find_differences, make_script, read_
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("curl")]
 
-ELSEWHERE = ("Keys", "Generating a client")
+ELSEWHERE = ("Authentication", "Generating a client")
 
 
 @pytest_twisted.ensureDeferred
 async def test_the_commands_print_what_the_page_shows(tmp_path: Path) -> None:
     sections = read_sections(ROOT / "docs/reference/api.md")
-    assert next(iter(sections)) == "The forms"
+    assert next(iter(sections)) == "Form API"
     steps = [step for name in sections if name not in ELSEWHERE for step in sections[name]]
     cluster, script = Cluster(tmp_path), make_script(steps)
     for number, node in enumerate(cluster.nodes.values(), 1):

@@ -15,18 +15,12 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from tests.support.command_table import parts, table
 from tests.support.processes import ROOT, Cluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("curl")]
 
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PAGES = ("docs/guides/cli.md",)
-
-
-def test_the_table_of_verbs_is_up_to_date() -> None:
-    """If it is not, run `python -m tests.support.command_table`."""
-    assert parts()[1] == table()
 
 
 @pytest.mark.parametrize("page", PAGES)
