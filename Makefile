@@ -7,6 +7,7 @@ LOWEST := .venv-lowest
 CLIENTS := .venv-clients
 NODE_STAMP := $(VENV)/.installed-node
 STAMP := $(VENV)/.installed
+DOCS_STAMP := $(VENV)/.installed-docs
 LIVE := tests/live tests/browser
 # `make CONSTRAINTS=/dev/null` installs the newest versions that setup.py allows.
 CONSTRAINTS ?= constraints.txt
@@ -20,7 +21,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants bench soak clean constraints fuzz package
+.PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants bench soak clean constraints fuzz package docs
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -118,6 +119,12 @@ define run-named
 	[ "$(NAME)" = list ]
 endef
 
+docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a broken link
+	@rm -rf build/docs
+	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --jobs auto --conf-dir docs \
+		--doctree-dir build/doctrees . build/docs
+	@echo "Open build/docs/index.html, or serve it: python3 -m http.server -b 127.0.0.1 -d build/docs"
+
 pictures: $(STAMP) ## take the pictures of the console anew that the README shows; three minutes
 	@$(BIN)/python -m docs.pictures.take
 
@@ -126,7 +133,7 @@ package: $(STAMP) ## build the package dynamo-node, in dist/
 	@rm -rf build dist
 	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 
-constraints: $(STAMP) ## write the versions of all packages here to constraints.txt
+constraints: $(STAMP) $(DOCS_STAMP) ## write the versions of all packages here to constraints.txt
 	@{ echo "# The versions with which the tests passed. To install a node with the same ones:"; \
 		echo "#     pip install --constraint constraints.txt ."; \
 		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
@@ -160,6 +167,10 @@ $(NODE_STAMP): setup.py constraints.txt
 $(STAMP): $(NODE_STAMP)
 	@echo "Installing the development tools into $(VENV)..."
 	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[dev]'
+	@touch $@
+
+$(DOCS_STAMP): $(NODE_STAMP)
+	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[docs]'
 	@touch $@
 
 # The clients need their own versions of the AWS libraries.
