@@ -12,6 +12,7 @@ import ipaddress
 import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -36,8 +37,12 @@ _NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
 
 
 def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
-    """Return the certificates of the CAs that belong to these secrets, in PEM."""
-    return b"".join(_authority(secret, cluster) for secret in secrets)
+    """Return the CA certificates of these secrets in PEM, in reverse order.
+
+    Java's keytool imports only the first certificate of a file. That must be the newest CA, which
+    stays valid when the others are dropped.
+    """
+    return b"".join(_authority(secret, cluster) for secret in reversed(secrets))
 
 
 def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> CertificateWithKey:
@@ -73,15 +78,13 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
 def issue_chain(
     secrets: Sequence[str], cluster: str, hosts: Iterable[str], now: float
 ) -> CertificateWithKey:
-    """Return a new certificate under the CA of the first secret, for which the others vouch.
+    """Return a new certificate under the CA of the first secret, valid under each of the CAs.
 
-    After a rotation, clients keep the CA that they have. A program that derives the CA from the
-    present secret finds its way to the same certificate (RFC 4210 §4.4.1, "old with new").
+    Each CA is cross-signed by the next (RFC 4210 §4.4.1, "old with new"). They form a single chain,
+    because OpenSSL does not try alternative intermediates.
     """
     made = issue(secrets[0], cluster, hosts, now)
-    if len(secrets) == 1:
-        return made
-    links = (_authority(secrets[0], cluster, signed_with=other) for other in secrets[1:])
+    links = (_authority(old, cluster, signed_with=new) for old, new in pairwise(secrets))
     return CertificateWithKey(made.certificate + b"".join(links), made.key)
 
 
@@ -92,10 +95,12 @@ def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
         .subject_name(_NAME)
         .issuer_name(_NAME)
         .public_key(key.public_key())
-        .serial_number(x509.random_serial_number() if signed_with else 1)
+        # All CAs share a name, and issuer and serial must be unique (RFC 5280 §4.1.2.2).
+        .serial_number(x509.random_serial_number())
         .not_valid_before(_BEGIN)
         .not_valid_after(_END)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        # Go counts cross-signed certificates against a path length limit.
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(_usage(for_authority=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )

@@ -23,6 +23,9 @@ class RotatedSecrets(msgspec.Struct, frozen=True):
     for_clients: str = ""
     """The secret behind the authority that clients trust, "" if that is the one in use."""
 
+    linked: tuple[str, ...] = ()
+    """The secrets between that one and the current one. Clients may have one of their CAs."""
+
     def __repr__(self) -> str:
         return "RotatedSecrets(...)"
 
@@ -33,4 +36,4 @@ class RotatedSecrets(msgspec.Struct, frozen=True):
 
     def certificate_secrets(self, secrets: Sequence[str]) -> tuple[str, ...]:
         """Return the secrets behind the authorities for clients, the one that signs first."""
-        return tuple(dict.fromkeys(filter(None, (self.for_clients, *secrets))))
+        return tuple(dict.fromkeys(filter(None, (self.for_clients, *self.linked, *secrets))))

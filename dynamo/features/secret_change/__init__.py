@@ -5,7 +5,7 @@ The change is an entry of the table of buckets, which each member follows. It ca
 docs/internals/features/secret-change.md says why it is safe.
 
     rules      the steps, and the secrets that a member has in each
-    messages   the question how far a member is
+    messages   the query for a member's progress, and the delivery of a secret
     member     the secrets of this member: on its disk, and in use
     service    begins a change, and leads it from step to step
     api        `/v1/secret`

@@ -24,8 +24,7 @@ _NOT_CHANGED = Refused("secret_not_changed", "The secret cannot be changed now."
 
 class _SecretRotation(msgspec.Struct, forbid_unknown_fields=True):
     without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
-    """Nodes that are down, and that the change does not wait for. They then need the new secret by
-    hand."""
+    """Nodes that are down and must not get the new secret. To return, they need it by hand."""
 
 
 class _SecretState(msgspec.Struct):
@@ -45,6 +44,9 @@ class _SecretState(msgspec.Struct):
     next_ca: str | None
     """The authority for clients that belongs to the present secret, in PEM, while nodes still show
     certificates of an earlier one."""
+
+    is_withheld: bool = False
+    """True if the new secret is withheld from the nodes in `without`. Release 0.4 cannot do so."""
 
 
 @attrs.define(eq=False)
@@ -82,7 +84,8 @@ class SecretApi:
         change, own = self.changes.latest, self.changes.own
         if change is None:
             return json_answer(_SecretState(0, {}, (), [], None))
-        replies = await self.changes.ask_all(change.without)
+        without = self.changes.excluded_from(change)
+        replies = await self.changes.ask_all(without)
         waits_for = {
             host_of(name): "It does not answer." if reply is None else reply.obstacle
             for name, reply in replies.items()
@@ -92,5 +95,7 @@ class SecretApi:
         next_ca = None
         if change.step == DROP and change.sealed_for_clients and own.certificate_secrets:
             next_ca = client_authorities(own.present.secrets[:1], self.cluster).decode()
-        state = _SecretState(change.step, waits_for, change.without, sorted(configured), next_ca)
+        state = _SecretState(
+            change.step, waits_for, without, sorted(configured), next_ca, bool(change.recipients)
+        )
         return json_answer(state)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from dynamo.config.client_certificates import client_authorities
 from dynamo.config.first_start import Preparation, store_member_authorities
 from dynamo.config.rotated_secrets import RotatedSecrets
@@ -19,7 +21,7 @@ class OwnSecrets:
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
         self._kernel, self._preparation, self._sealing = kernel, preparation, sealing
         self._cluster, stored = preparation.config.cluster, preparation.rotated
-        self.present = RotatedSecrets(self._cluster.secrets, stored.former, stored.for_clients)
+        self.present = replace(stored, secrets=self._cluster.secrets)
         self.certificate_secrets = preparation.certificate_secrets
         """As `Preparation.certificate_secrets`."""
         self.on_change: Callable[[], object] = lambda: None
@@ -69,5 +71,5 @@ class OwnSecrets:
     def _remember_former(self) -> None:
         """Keep what was made with former secrets usable. No member can prove itself with them."""
         self._sealing.former_secrets = former = self.present.former
-        # Clients still have contexts from before the last change.
-        self._kernel.coordinator.tokens.use_secrets([*self._sealing.cluster_secrets, *former[:1]])
+        # Clients still have contexts from before the last rotation, which may have had two rounds.
+        self._kernel.coordinator.tokens.use_secrets([*self._sealing.cluster_secrets, *former[:2]])

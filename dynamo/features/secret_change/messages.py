@@ -1,9 +1,9 @@
-"""The message by which a member asks another which secrets it has."""
+"""The messages that members exchange during a rotation of the cluster secret."""
 
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, TWIN_TRIES
 
 
 class SecretsReply(PeerReply, frozen=True, tag=130):
@@ -26,4 +26,14 @@ class SecretsRead(PeerRequest[SecretsReply], frozen=True, tag=130):
     since = TWIN_TRIES
 
 
-MESSAGES = (SecretsRead, SecretsReply)
+class SecretDelivery(PeerRequest[SecretsReply], frozen=True, tag=205):
+    """Give a member the new secret of a rotation that excludes hosts."""
+
+    lane = RELAYS
+    since = SECRET_DELIVERY
+
+    sealed: bytes
+    """The secret, encrypted under a sealing key."""
+
+
+MESSAGES = (SecretsRead, SecretsReply, SecretDelivery)

@@ -1,4 +1,4 @@
-"""The steps of a change of the cluster's secret, and the secrets that a member has in each.
+"""The steps of a rotation of the cluster secret, and the secrets that a member has in each.
 
 A step begins only when all members have taken the one before. So no two members are more than one
 step apart, and each accepts what the other uses.
@@ -7,8 +7,10 @@ step apart, and each accepts what the other uses.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Collection
 
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.config.rotated_secrets import RotatedSecrets
 
@@ -17,27 +19,58 @@ ACCEPT, USE, DROP = 1, 2, 3
 
 
 class SecretChange(msgspec.Struct, frozen=True, array_like=True):
-    """The latest change of the secret, as all members store it."""
+    """The latest rotation. Every member can read it, including an excluded one that returns."""
 
     step: int
     old: bytes
     """The fingerprint of the old secret."""
 
     new: bytes
+    """The fingerprint of the new secret. Empty until the leader has generated it."""
 
     sealed_new: bytes
-    """The new secret, encrypted under a sealing key. It is empty in the last step."""
+    """The new secret under a sealing key. Empty in the last step, and if hosts are excluded."""
 
     sealed_for_clients: bytes
     """`RotatedSecrets.for_clients`, encrypted. Nodes that join later get it from here."""
 
     without: tuple[str, ...] = ()
-    """The hosts that nobody waits for."""
+    """The excluded hosts."""
+
+    recipients: tuple[str, ...] = ()
+    """If hosts are excluded, the only hosts to which the leader sends the new secret."""
+
+    is_exposed: bool = False
+    """True if a host was excluded when the new secret was already in use. Another one follows."""
+
+    sealed_linked: tuple[bytes, ...] = ()
+    """`RotatedSecrets.linked`, encrypted."""
+
+    def exclude(self, hosts: Collection[str], members: Collection[str]) -> SecretChange:
+        """Return a rotation that ends with a secret which `hosts` have never been able to read.
+
+        `members` are all hosts of the cluster. The rotation must not be in its last step.
+        """
+        without = tuple(dict.fromkeys((*self.without, *hosts)))
+        recipients = tuple(host for host in self.recipients or members if host not in without)
+        change = replace(self, without=without, recipients=recipients, sealed_new=b"")
+        if recipients == self.recipients:
+            return change
+        return replace(change, new=b"") if self.step == ACCEPT else replace(change, is_exposed=True)
+
+    def excluded_of(self, members: Collection[str]) -> tuple[str, ...]:
+        """Return the excluded hosts, and those of `members` that joined after the exclusion."""
+        if not self.recipients or self.step == DROP:
+            return self.without
+        joined = (host for host in members if host not in self.recipients)
+        return tuple(dict.fromkeys((*self.without, *joined)))
 
     def advance(self) -> SecretChange:
-        """Return the change in its next step."""
+        """Return the rotation in its next step."""
+        if self.is_exposed:
+            return replace(self, step=ACCEPT, old=self.new, new=b"", is_exposed=False)
         sealed = self.sealed_new if self.step == ACCEPT else b""
-        return msgspec.structs.replace(self, step=self.step + 1, sealed_new=sealed)
+        return replace(self, step=self.step + 1, sealed_new=sealed)
 
     def is_taken(self, fingerprints: tuple[bytes, ...]) -> bool:
         """Return True if a member with these secrets has taken the present step."""
@@ -54,7 +87,7 @@ def fingerprint(secret: str) -> bytes:
 
 
 def follow(own: RotatedSecrets, change: SecretChange, new: str, for_clients: str) -> RotatedSecrets:
-    """Return the secrets that a member must have in the present step. `new` is "" in the last.
+    """Return the secrets that a member must have in the current step. `new` is "" if unknown.
 
     A member never goes back, so a state that it learns late does no harm. One whose secrets the
     change does not know keeps them: an operator has given them since.

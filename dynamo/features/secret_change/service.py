@@ -1,8 +1,10 @@
-"""Begins a change of the cluster's secret, follows it, and leads it from step to step.
+"""Starts a rotation of the cluster secret, follows it, and leads it from step to step.
 
-The nodes finish a change by themselves. The first member by name asks all others if they have taken
-the present step, and then stores the next. If several believe to be the first, the ballots of the
-entry let only one of them do it.
+The leader is the first member by name. It asks all others whether they have taken the current step,
+and then stores the next. If several act as leader, the ballots of the entry let only one succeed.
+
+If hosts are excluded, the new secret is never stored in the replicated entry. The leader generates
+it and sends it to each recipient, and there is no request by which a member could ask for it.
 """
 
 from __future__ import annotations
@@ -12,20 +14,21 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
-from twisted.internet.defer import succeed
+from msgspec.structs import replace
+from twisted.internet.defer import maybeDeferred, succeed
 
 from dynamo.config.secret_folder import new_secret
 from dynamo.errors import BucketExists, DynamoError, NotReady, Refused
 from dynamo.features.secret_change.member import OwnSecrets
-from dynamo.features.secret_change.messages import SecretsRead, SecretsReply
+from dynamo.features.secret_change.messages import SecretDelivery, SecretsRead, SecretsReply
 from dynamo.features.secret_change.rules import ACCEPT, DROP, USE, SecretChange, fingerprint, follow
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of
+from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, TWIN_TRIES
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
@@ -36,6 +39,9 @@ LOOK_S = 0.5
 
 ASK_S = 3.0
 """Seconds that a member has for its answer."""
+
+LINKED_MAX = 4
+"""Intermediate authorities that stay valid for clients. Each adds a certificate to the chain."""
 
 _change = msgspec.msgpack.Decoder(SecretChange)
 log = make_logger()
@@ -49,10 +55,15 @@ class SecretChanges:
         self._buckets, self._view = kernel.coordinator.buckets, kernel.cluster.view
         self._clock = kernel.env.reactor
         self._looks = Repeater(self._clock, self._look)
+        self._delivered = ""
+        """The secret that this member last received from the leader, or generated as leader."""
 
     def handlers(self) -> dict[Any, Any]:
         """Return the answers to other members, for `LocalReplica.handlers`."""
-        return {SecretsRead: lambda op: succeed(self.own.describe())}
+        return {
+            SecretsRead: lambda op: succeed(self.own.describe()),
+            SecretDelivery: lambda op: maybeDeferred(self._receive, op),
+        }
 
     def start(self) -> None:
         """Follow the latest change, and those to come."""
@@ -70,31 +81,51 @@ class SecretChanges:
     # Requests of operators.
 
     async def begin(self, without: Collection[str]) -> None:
-        """Begin a change, or go on with the one under way. Nobody waits for the hosts `without`.
+        """Start a rotation, or continue the current one. The hosts `without` are excluded.
 
         Raises `Refused`, `NotReady` and `QuorumNotMet`.
         """
-        for name in without:
-            self._require_away(name)
         before = _read(await self._buckets.latest(SECRET_CHANGE))
         if before is not None and before.step != DROP:
             if without:
-                hosts = tuple(dict.fromkeys((*before.without, *without)))
-                await self._replace(before, msgspec.structs.replace(before, without=hosts))
+                await self._exclude(before, without)
             return
-        await self._require_able(without)
-        present, new = self.own.present, new_secret(self._sealing.random_bytes)
-        # A node that has joined a moment ago may not have taken up the authority for clients yet.
-        for_clients = before and before.sealed_for_clients
-        change = SecretChange(
-            step=ACCEPT,
-            old=fingerprint(present.secrets[0]),
-            new=fingerprint(new),
-            sealed_new=await self._seal(new),
-            sealed_for_clients=for_clients or await self._seal(present.secrets[0]),
-            without=(*without,),
-        )
-        await self._replace(before, change)
+        for host in without:
+            self._require_down(host)
+        hosts = self._hosts()
+        await self._require_able(before, without)
+        old, new = self.own.present.secrets[0], new_secret(self._sealing.random_bytes)
+        sealed_old, sealed_new = await self._seal(old), await self._seal(new)
+        change = SecretChange(ACCEPT, fingerprint(old), fingerprint(new), sealed_new, sealed_old)
+        if before is not None and before.sealed_for_clients:
+            change = replace(
+                change,
+                sealed_for_clients=before.sealed_for_clients,
+                sealed_linked=(*before.sealed_linked, sealed_old)[-LINKED_MAX:],
+            )
+        await self._replace(before, change.exclude(without, hosts) if without else change)
+
+    async def _exclude(self, known: SecretChange, without: Collection[str]) -> None:
+        """Exclude hosts from the current rotation, whichever step it has reached by now."""
+        for host in without:
+            if host not in known.without:
+                self._require_down(host)
+        self._require_release((*self.excluded_from(known), *without))
+
+        def edit(stored: bytes) -> bytes:
+            change = _change.decode(stored)
+            if change.step == DROP:
+                raise NotReady("The rotation has just finished. Run the command again.")
+            change = change.exclude(without, self._hosts())
+            if not change.recipients:
+                raise _refusal("That would exclude every node.")
+            return msgspec.msgpack.encode(change)
+
+        await self._buckets.change_entry(SECRET_CHANGE, edit)
+
+    def excluded_from(self, change: SecretChange) -> tuple[str, ...]:
+        """Return the hosts that a rotation neither waits for nor gives the new secret."""
+        return change.excluded_of(self._hosts())
 
     async def drop_authority(self) -> None:
         """Let clients' certificates come from the present secret. Raises as `begin` does."""
@@ -102,7 +133,7 @@ class SecretChanges:
         if before is not None:
             if before.step != DROP:
                 raise _refusal("The secret is being changed. Wait until that has ended.")
-            await self._replace(before, msgspec.structs.replace(before, sealed_for_clients=b""))
+            await self._replace(before, replace(before, sealed_for_clients=b"", sealed_linked=()))
 
     async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
         """Return the answer of each member outside these hosts, None if it gives none."""
@@ -111,23 +142,28 @@ class SecretChanges:
         replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), ASK_S)
         return {name: replies.get(name) for name in names}
 
-    def _require_away(self, host: str) -> None:
-        members = [name for name in self._members(()) if host_of(name) == host]
-        if not members:
+    def _require_down(self, host: str) -> None:
+        if host not in self._hosts():
             raise _refusal(f"There is no node {host!r}.")
         if self._view.is_healthy(host):
-            raise _refusal(f"{host} is up. Only a node that is down can be left out.")
+            raise _refusal(f"{host} is up. Only a node that is down can be excluded.")
 
-    async def _require_able(self, without: Collection[str]) -> None:
+    def _require_release(self, without: Collection[str]) -> None:
+        version, release = (SECRET_DELIVERY, "0.5") if without else (TWIN_TRIES, "0.4")
+        if older := sorted({*hosts_of(self._view.protocol.members_before(version))} - {*without}):
+            why = " Earlier releases cannot keep a secret from an excluded node." if without else ""
+            raise _refusal(
+                f"First upgrade {spoken_names(older)} to release {release} or later.{why}"
+            )
+
+    async def _require_able(self, before: SecretChange | None, without: Collection[str]) -> None:
         """Raise `Refused` unless all members can take part, and use the same secret."""
-        older = {host_of(name) for name in self._view.protocol.members_before(TWIN_TRIES)}
-        if older := older - {*without}:
-            raise _refusal(f"First upgrade {spoken_names(sorted(older))} to release 0.4 or later.")
+        self._require_release(without)
         replies = await self.ask_all(without)
         if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
             raise _refusal(
                 f"There is no answer from {spoken_names(silent)}, so nothing was changed. Wait "
-                "until all nodes are up, or leave out one that is down, with --without NODE. It "
+                "until all nodes are up, or exclude one that is down, with --without NODE. It "
                 "then needs the new secret by hand."
             )
         own = self.own.describe()
@@ -137,6 +173,9 @@ class SecretChanges:
                 raise _refusal(f"{host_of(name)} cannot change its secret. {reply.obstacle}")
             if reply.fingerprints[0] != own.fingerprints[0]:
                 raise _refusal(f"{host_of(name)} uses another secret. Finish that change first.")
+            # The next entry contains the current secret, so excluded hosts must be locked out.
+            if before is not None and before.without and not before.is_taken(reply.fingerprints):
+                raise _refusal(f"{host_of(name)} is still finishing the last rotation. Try again.")
 
     async def _replace(self, before: SecretChange | None, after: SecretChange) -> None:
         """Store a change in the place of `before`. Raise `NotReady` if that is not the latest."""
@@ -178,27 +217,58 @@ class SecretChanges:
             await self._lead(change)
         return LOOK_S
 
+    def _receive(self, delivery: SecretDelivery) -> SecretsReply:
+        self._delivered = self._unseal(delivery.sealed)
+        self._looks.wake()
+        return self.own.describe()
+
+    def _find_new(self, change: SecretChange) -> str:
+        """Return the new secret of a rotation, or "" if this member does not have it."""
+        # Release 0.4 stores the secret in the entry even if hosts are excluded.
+        if change.sealed_new and host_of(self._view.name) not in change.without:
+            return self._unseal(change.sealed_new)
+        known = (self._delivered, *self.own.present.secrets)
+        return next((secret for secret in known if fingerprint(secret) == change.new), "")
+
     def _follow(self, change: SecretChange) -> None:
-        before = self.own.present
-        new, for_clients = self._unseal(change.sealed_new), self._unseal(change.sealed_for_clients)
-        wanted = follow(before, change, new, for_clients)
+        before, for_clients = self.own.present, self._unseal(change.sealed_for_clients)
+        wanted = follow(before, change, self._find_new(change), for_clients)
+        wanted = replace(wanted, linked=tuple(map(self._unseal, change.sealed_linked)))
         if wanted != before:
             self.own.take(wanted)
             if change.step == DROP and wanted.secrets != before.secrets:
                 log.info("The cluster has a new secret, and this node refuses the old one now.")
 
     async def _lead(self, change: SecretChange) -> None:
-        members = self._members(change.without)
+        members = self._members(self.excluded_from(change))
         is_first = members[:1] == [self._view.name] and self._view.joined
         if not is_first or not all(map(self._view.is_healthy, members)):
             return
-        replies = await self.ask_all(change.without)
-        if not all(reply and change.is_taken(reply.fingerprints) for reply in replies.values()):
+        replies = await self.ask_all(self.excluded_from(change))
+        behind = [
+            name for name, r in replies.items() if not (r and change.is_taken(r.fingerprints))
+        ]
+        if behind:
+            if change.step == ACCEPT and not change.sealed_new:
+                await self._deliver(change, behind)
             return
         if change.step == USE:
             await self._sealing.rewrap()
-        if self._members(change.without) == [*replies]:
-            await self._replace(change, change.advance())
+        without = self.excluded_from(change)
+        if self._members(without) == [*replies]:
+            await self._replace(change, replace(change, without=without).advance())
+
+    async def _deliver(self, change: SecretChange, members: Collection[str]) -> None:
+        """Send the new secret to these members. A leader that lacks it generates another one."""
+        if new := self._find_new(change):
+            delivery = SecretDelivery(await self._seal(new))
+            await ask_members(self._view, self._clock, members, delivery, ASK_S)
+        else:
+            self._delivered = new_secret(self._sealing.random_bytes)
+            await self._replace(change, replace(change, new=fingerprint(self._delivered)))
+
+    def _hosts(self) -> list[str]:
+        return hosts_of(self._members(()))
 
     def _members(self, without: Collection[str]) -> list[str]:
         """Return the members of the ring, and those that are up and about to join it."""
@@ -225,7 +295,7 @@ class SecretChanges:
                 "warn" if self.own.fault else "note",
                 node if self.own.fault else "cluster",
                 f"The cluster's secret is being changed. {self.own.fault}".strip(),
-                "The old secret still counts until all nodes have the new one.",
+                "The old secret stays valid until all nodes have the new one.",
                 (Remedy("This says which nodes it waits for.", "dynamo secret rotate"),),
             )
         elif self.own.is_configured_former:

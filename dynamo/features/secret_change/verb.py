@@ -1,4 +1,4 @@
-"""The verbs `dynamo secret rotate` and `drop-ca`."""
+"""The subcommands `dynamo secret rotate` and `drop-ca`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def command() -> None:
     "--without",
     multiple=True,
     metavar="NODE",
-    help="Do not wait for this node, which is down. It then needs the new secret by hand.",
+    help="Withhold the new secret from this node, which is down. To return, it needs it by hand.",
 )
 @click.option("--timeout", type=SECONDS, default=60.0, help="Seconds to wait.  [default: 60]")
 @with_yes
@@ -63,6 +63,11 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
         session.timing.sleep(POLL_S)
         answer = client.ask("GET", "/v1/secret")
     session.print_or_say(answer, _explain_end(state))
+    if state["without"] and not state.get("is_withheld"):
+        raise Failure(
+            f"{printable(names(state['without']))} may have the new secret, because a node with "
+            "release 0.4 handled the rotation. Upgrade the other nodes, and run the command again."
+        )
 
 
 def _explain_wait(state: Json) -> str:
@@ -73,7 +78,7 @@ def _explain_wait(state: Json) -> str:
     if state["step"] == 3:
         return f"{text} Each node ends it by itself, as soon as it can."
     return (
-        f"{text} The nodes go on by themselves. To leave out one that stays down:  "
+        f"{text} The nodes go on by themselves. To exclude one that stays down:  "
         "dynamo secret rotate --without NODE"
     )
 

@@ -49,6 +49,9 @@ REDUNDANCY_REPORTS = 6
 """A member reports which partitions it holds completely, and scrubs on request. This is release
 0.5.0."""
 
+SECRET_DELIVERY = REDUNDANCY_REPORTS
+"""A member can be sent a new cluster secret or admin token directly."""
+
 FULL_CLUSTERS = REDUNDANCY_REPORTS
 """Fragments are freed during a ring change, and holders with little free space convert in turn."""
 

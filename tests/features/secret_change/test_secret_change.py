@@ -133,7 +133,7 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
 def test_a_node_stays_left_out_if_a_second_one_follows(
     cluster: Rotating, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster.part("n2"), "_require_away", lambda host: None)
+    monkeypatch.setattr(cluster.part("n2"), "_require_down", lambda host: None)
     cluster.begin("n1")
     cluster.begin("n3")
     assert cluster.part("n2").latest.without == ("n1", "n3")
@@ -149,3 +149,80 @@ def test_a_node_that_cannot_store_the_secret_holds_the_change_up(cluster: Rotati
     (cluster.folder / "n3/secrets/rotated").rmdir()
     cluster.reach(DROP)
     cluster.check_end(*NAMES)
+
+
+def readable_by(cluster: Rotating, name: str) -> set[str]:
+    """Return the secrets that a node has, or could decrypt from its copy of the entry."""
+    part = cluster.part(name)
+    change, own = part.latest, part.own.present
+    sealed = (change.sealed_new, change.sealed_for_clients, *change.sealed_linked)
+    return {*own.secrets, *own.former, part._delivered, *map(part._unseal, sealed)}
+
+
+@pytest.mark.parametrize("restarted", ["n1", pytest.param("n2", marks=pytest.mark.long)])
+def test_an_excluded_node_that_returns_in_step_1_cannot_read_the_secret(
+    cluster: Rotating, restarted: str
+) -> None:
+    cluster.kill("n3")
+    cluster.run(10)
+    obstacle = cluster.folder / restarted / "secrets/rotated"
+    obstacle.mkdir(parents=True)
+    cluster.begin("n3")
+    cluster.start("n3")
+    cluster.run(3)
+    assert cluster.part("n3").latest.step == ACCEPT
+    assert readable_by(cluster, "n3") == {OLD, ""}
+    cluster.begin("n3")  # Repeating the command only waits, although n3 is up by now.
+    cluster.kill(restarted)
+    obstacle.rmdir()
+    cluster.start(restarted)
+    cluster.reach(DROP)
+    cluster.check_end("n1", "n2")
+    assert readable_by(cluster, "n3") == {OLD, ""}
+
+
+@pytest.mark.parametrize("step", [ACCEPT, USE])
+def test_a_secret_that_a_node_had_before_its_exclusion_is_replaced(
+    cluster: Rotating, step: int
+) -> None:
+    cluster.put("k", "0")
+    context = cluster.get("k").context
+    cluster.begin()
+    cluster.reach(step)
+    assert cluster.world.run_until(
+        lambda: len(cluster.part("n1").own.present.secrets) == 2, 0.001, 5
+    )
+    exposed = readable_by(cluster, "n1")
+    cluster.kill("n1")
+    cluster.run(10)
+    assert cluster.part("n2").latest.step == step
+    cluster.begin("n1")
+    cluster.world.start("n1")
+    cluster.reach(DROP)
+    assert cluster.check_end("n2", "n3") not in exposed | readable_by(cluster, "n1")
+    assert cluster.ask("/v1/secret", at="n2")["is_withheld"]
+    cluster.put("k", "1", at="n2", context=context)
+
+
+def test_exclusion_is_refused_while_a_recipient_runs_an_older_release(
+    cluster: Rotating, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.kill("n3")
+    cluster.run(10)
+    monkeypatch.setattr(
+        cluster.world.node("n2").view.protocol, "version_of", {"n1": 5, "n2": 6, "n3": 5}.get
+    )
+    with pytest.raises(Refused, match=r"upgrade n1 to release 0\.5"):
+        cluster.begin("n3")
+
+
+def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> None:
+    secrets, own = [OLD], cluster.part("n3").own
+    for _ in range(2):
+        cluster.begin()
+        cluster.reach(DROP)
+        secrets.append(cluster.check_end(*NAMES))
+    assert own.present.certificate_secrets(own.present.secrets) == (*secrets,)
+    finish(cluster.world, cluster.part("n2").drop_authority())
+    cluster.run(1)
+    assert own.present.certificate_secrets(own.present.secrets) == (secrets[-1],)

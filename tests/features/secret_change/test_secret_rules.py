@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from cryptography import x509
 
 from dynamo.config import ConfigError
 from dynamo.config.client_certificates import client_authorities, issue_chain
@@ -75,3 +76,24 @@ def test_clients_trust_a_node_by_the_first_authority_or_by_the_present_one(tmp_p
     found = [is_trusted(tmp_path, ["first", "now"], each) for each in ("first", "now", "other")]
     assert found == [True, True, False]
     assert not is_trusted(tmp_path, ["now"], "first")
+
+
+def test_clients_trust_a_node_by_any_authority_of_several_rotations(tmp_path: Path) -> None:
+    secrets = [f"s{number}" for number in range(7)]
+    assert all(is_trusted(tmp_path, secrets, each) for each in secrets)
+
+
+def test_the_authorities_suit_keytool_go_and_nss() -> None:
+    first, second = x509.load_pem_x509_certificates(client_authorities(["old", "new"], "demo"))
+    new = x509.load_pem_x509_certificate(client_authorities(["new"], "demo"))
+    assert first.public_key() == new.public_key()
+    assert len({each.serial_number for each in (first, second, new)}) == 3
+    assert new.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length is None
+    assert new.subject.rfc4514_string() == "CN=dynamo cluster", "existing clients have this name"
+
+
+def test_a_host_that_joins_after_an_exclusion_is_not_a_recipient() -> None:
+    change = SecretChange(ACCEPT, b"old", b"new", b"sealed", b"").exclude("c", "abc")
+    assert (change.new, change.sealed_new) == (b"", b"")
+    assert change.excluded_of("abcd") == ("c", "d")
+    assert change.exclude("b", "abcd").recipients == ("a",)
