@@ -20,6 +20,7 @@ from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import Written
+from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.text import has_variable
 
 _OF_TEXTS = (
@@ -35,6 +36,9 @@ _OF_NAMES = (
 _OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is taken as that word; for none, leave the key out"),)
 _OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
 
+_RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
+"""The durations after which data is deleted."""
+
 
 def find_doubts(
     config: Config,
@@ -46,6 +50,7 @@ def find_doubts(
 
     `values` has both, before their variables are replaced.
     """
+    yield from _doubt_retentions(values, environ)
     variables = given_variables(environ).items()
     given = {
         key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
@@ -62,6 +67,20 @@ def find_doubts(
             for value in written.values:
                 if problem := _doubt_written(config, key, value):
                     yield ConfigError(key, problem)
+
+
+def _doubt_retentions(
+    values: Mapping[Any, Any], environ: Mapping[str, str]
+) -> Iterator[ConfigError]:
+    for section, name in _RETENTIONS:
+        key, value = f"{section}.{name}", (values.get(section) or {}).get(name)
+        if isinstance(value, str):
+            text = expand_text(key, value, environ) if isinstance(value, Template) else value
+            try:
+                refuse_ambiguous_minutes(text)
+            except ValueError as error:
+                problem = f"{shown(text)} deletes data after minutes, but {error}"
+                yield ConfigError(key, problem)
 
 
 def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:

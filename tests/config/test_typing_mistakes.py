@@ -45,6 +45,9 @@ MISTAKES = [
 ]
 
 DOUBTS = [
+    ("limits:\n  deleted_bucket_grace: 6m", 5, "may mean minutes or months"),
+    ("events:\n  keep_seconds: '6m'", 5, "may mean minutes or months"),
+    ("events:\n  keep_seconds: ${KEEP:-6m}", 5, "may mean minutes or months"),
     ("node:\n  name: “n1”", 5, "'“n1”' has curly quotes"),
     ("node:\n  zone: z1,", 5, "'z1,' ends with a comma"),
     ("node:\n  zone: z1\n    weight 2", 5, "goes on in line 6"),
