@@ -83,3 +83,21 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
           description: Make room, or add a node. A full node stores no new files.
+
+  - name: dynamo-backups
+    rules:
+      - alert: DynamoBackupOld
+        # For daily backups. The age is negative if the backup was made with a clock that was ahead.
+        expr: min by (cluster) (abs(dynamo_backup_age_seconds)) > 36 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last complete backup began {{ $value | humanizeDuration }} ago."
+          description: Check the job that runs `dynamo backup make`.
+      - alert: DynamoBackupPruningBlocked
+        expr: min by (cluster) (dynamo_backup_pruning_blocked) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup could not prune its expired snapshots.
+          description: Run `dynamo backup prune` to see why. The next backup clears this alert.

@@ -20,6 +20,7 @@ from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import ClusterCatalog
+from dynamo.features.backup.monitoring import LastBackupApi, backup_readings
 from dynamo.features.bootstrap.service import Bootstrap
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.codes.api import CodesApi
@@ -136,6 +137,7 @@ class Features:
         self.mirrors, self.deliveries = _add_deliveries(
             kernel, config, self.changes, self.encryption, self.webhooks
         )
+        kernel.env.metrics.add_gauges(partial(backup_readings, coordinator))
         self.codes = Codes(kernel)
         kernel.replica.local.handlers[ScrubSlice] = partial(answer_slice, kernel, self.codes)
         cluster = kernel.cluster
@@ -194,6 +196,7 @@ class Features:
             coordinator, self.encryption.sealing, self.changes, config.cluster.name
         )
         yield BackupApi(catalog).app
+        yield LastBackupApi(coordinator).app
         yield CodesApi(coordinator, self.codes.plans, self.codes.status, self.codes.forecasts).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator).app

@@ -24,6 +24,7 @@ from dynamo.cli.health import (
 from dynamo.cli.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
+from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.codes.printing import ask_codes, print_codes
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
@@ -81,6 +82,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         print_deliveries(sent.json()["deliveries"], now, everything=everybody)
     print_codes(ask_codes(client), everything=everybody)
     print_deleted(ask_deleted(client), now, everything=everybody)
+    if "last_backup" in cluster:  # Releases before 0.5 do not record it.
+        print_text(describe_last_backup(cluster["last_backup"]))
     room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
     for line in room_sentences(room.json()) if room.status == 200 else ():
         print_text(line)

@@ -20,6 +20,7 @@ from dynamo.kernel.coordinator.inspection import PATIENCE_S, inspect_key
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
+from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, read_last_backup
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
@@ -30,6 +31,7 @@ from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
 from dynamo.ops.cluster.operator_json import (
+    BackupAgeJson,
     ClusterJson,
     ComparedPartitionJson,
     GossipJson,
@@ -129,8 +131,15 @@ class OperatorApi:
             oldest_protocol=self.view.protocol.oldest,
             access="keys" if self._asks_for_keys else "open",
             warnings=self._warnings,
+            last_backup=self._last_backup(),
         )
         return json_answer(content)
+
+    def _last_backup(self) -> BackupAgeJson | None:
+        if (last := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
+            return None
+        age_s = last.age_s(self.kernel.coordinator.wall_ms())
+        return BackupAgeJson(timestamp(last.time_ms), age_s, last.pruning_blocked)
 
     def _gossip(self) -> GossipJson:
         view, gossip = self.view, self.view.gossip

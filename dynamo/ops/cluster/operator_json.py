@@ -49,6 +49,15 @@ class GossipJson(msgspec.Struct):
     events: list[MemberEventJson]
 
 
+class BackupAgeJson(msgspec.Struct):
+    """The last complete run of `dynamo backup make`."""
+
+    time: Moment
+    age_s: float
+    pruning_blocked: bool
+    """True if that run left expired snapshots for an operator to prune."""
+
+
 class ClusterJson(msgspec.Struct):
     """The cluster as one node knows it."""
 
@@ -65,6 +74,8 @@ class ClusterJson(msgspec.Struct):
     access: Literal["open", "keys"]
     warnings: Sequence[str]
     """Sentences about what strangers could do with this node."""
+
+    last_backup: BackupAgeJson | None = None
 
 
 class ComparedPartitionJson(msgspec.Struct):

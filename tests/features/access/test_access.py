@@ -94,6 +94,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/verify": frozenset(("owner", "admin")),
     "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/resume": frozenset(("owner", "admin")),
     "GET /v1/backup/catalog": NOBODY_ELSE,
+    "POST /v1/backup/last": NOBODY_ELSE,
     "POST /v1/backup/changes": NOBODY_ELSE,
     "POST /v1/backup/listing": NOBODY_ELSE,
     "POST /v1/backup/records": NOBODY_ELSE,

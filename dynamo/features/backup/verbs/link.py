@@ -16,6 +16,7 @@ from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.client.session import Session
 from dynamo.features.backup.rules import exchange
 from dynamo.features.backup.rules.saved import Catalog, SavedBucket, SavedRecord, StoredPiece
+from dynamo.kernel.model.formats.last_backup import LastBackup
 
 THREADS = 4
 """Requests at the same time."""
@@ -66,6 +67,13 @@ class ClusterLink:
         if answer.status == 404:
             raise Failure("This node makes no backups. That needs release 0.4 or later.")
         return msgspec.msgpack.decode(answer.body, type=Catalog)
+
+    def record_backup(self, backup: LastBackup) -> None:
+        """Report a complete backup to the cluster. Raises `Failure`."""
+        with self._client() as client:
+            body = msgspec.to_builtins(backup)
+            if client.ask("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
+                raise Failure("That needs release 0.5 or later on the node.")
 
     def ask(
         self,

@@ -14,4 +14,5 @@ are here, and the rules for their use are with the features. None of them may ch
     upload_names  keys of uploads that are not complete
     deliveries    keys of the progress of webhooks and mirrors
     entries       names in the table of buckets that are no buckets
+    last_backup   the entry with the time of the last complete backup
 """

@@ -1,0 +1,44 @@
+"""Records the last complete backup in the bucket table, which every node stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+import msgspec
+
+from dynamo.http.description import describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, LastBackup, read_last_backup
+from dynamo.rest.json_body import read_json
+
+
+@attrs.define(eq=False)
+class LastBackupApi:
+    """The route by which `dynamo backup make` reports its success."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/backup/last", methods=["POST"])
+    @describe("Backups", body=LastBackup, answers={200: LastBackup})
+    async def record_backup(self, request: Request) -> Answer:
+        """Record a complete backup, for `dynamo status` and the metrics."""
+        backup = await read_json(request, LastBackup)
+        self.coordinator.replicas.require_joined()
+        content = BucketProperties(entry=msgspec.json.encode(backup))
+        await self.coordinator.buckets.make(LAST_BACKUP, content, change=True)
+        return json_answer(backup)
+
+
+def backup_readings(coordinator: Coordinator) -> Iterator[Gauge]:
+    """Yield the metrics of the last backup. They have no sample before the first one."""
+    last = read_last_backup(coordinator.buckets.table.get(LAST_BACKUP))
+    yield Gauge("backup_age_seconds", {(): last.age_s(coordinator.wall_ms())} if last else {})
+    yield Gauge("backup_pruning_blocked", {(): int(last.pruning_blocked)} if last else {})

@@ -1,0 +1,21 @@
+"""The line about backups in `dynamo status`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dynamo.text.phrases import spoken_time
+
+CLOCK_SKEW_S = 600
+"""Clocks that differ by more than this are reported."""
+
+
+def describe_last_backup(last: Mapping[str, Any] | None) -> str:
+    """Return the line for the field `last_backup` of `/v1/cluster`."""
+    if last is None:
+        return "Last backup: none recorded."
+    if last["age_s"] < -CLOCK_SKEW_S:
+        return f"Last backup: dated {last['time']}, which is in the future. Check the clocks."
+    blocked = " That run could not prune: see `dynamo backup prune`." * last["pruning_blocked"]
+    return f"Last backup: {spoken_time(max(last['age_s'], 0))} ago.{blocked}"
