@@ -3,6 +3,9 @@
 Orders go to the standard input of the process, and reports come from its descriptor `REPORTS`. Its
 log goes to standard error (`dynamo.features.multicore.log_relay`). Nobody else can reach these
 pipes, so the messages are pickled. Each has its length in front.
+
+After a package upgrade, a running supervisor starts processes of the new release. So these classes,
+and all that they contain, must keep their module paths, names and fields.
 """
 
 from __future__ import annotations
