@@ -10,10 +10,10 @@
 
 node:
   name: null               # unique in the cluster; null: the name of this host
-  data_dir: null           # folder for the data, created if it is missing; null: ./data/NAME
+  data_dir: null           # data directory, created if it is missing; null: ./data/NAME
                            # A relative path starts at the folder of this file.
   zone: z1                 # nodes that can fail together, such as one rack, have the same zone;
-                           # the copies of an object go to different zones if there are enough
+                           # the replicas of an object go to different zones if there are enough
   weight: 1.0              # share of the data, relative to other nodes; 2.0 stores twice as much
   processes: 1             # processes of this node, each of which uses one core and stores a part of
                            # the node's data; auto: one for each core that the node may use. They
@@ -24,7 +24,7 @@ node:
                            # a process and a cluster port, whatever `processes` says. Only `dynamo
                            # disk remove` takes one out (docs/guides/disks.md)
   compress: false          # store new files above 64 KiB with zstd, where that saves an eighth. Once it
-                           # has, the node cannot go back to a release before 0.4.0
+                           # has, the node cannot roll back to a release before 0.4.0
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"
   api: 127.0.0.1:8001      # for clients: REST, web console and metrics (TCP)
@@ -74,7 +74,7 @@ cluster:
   tls:                     # PEM files for connections between nodes, if you sign the certificates
                            # of nodes yourself (docs/guides/security.md). null: each node makes its own
                            # from the secret. All files are read again when they change
-    ca: null               # the authority of the certificates of all nodes. Use it for nothing else
+    ca: null               # the CA of the certificates of all nodes. Use it for nothing else
     cert: null             # the certificate of this node, which contains node.name
     key: null              # its private key
   admin_token: null        # password of operators if `access` is keys, at least 16 characters
@@ -82,18 +82,18 @@ cluster:
   admin_token_file: null
   metrics_token: null      # password that is good for GET /metrics only
   metrics_token_file: null
-  partitions: 1024         # number of pieces into which the data is divided: a power of two up to
+  partitions: 1024         # number of partitions of the hash ring: a power of two up to
                            # 65536, the same on all nodes. It can never be changed later. For an
                            # even spread, choose at least 100 for each node you may ever have.
 
 replication:               # defaults; a bucket or a single request can choose other values
-  n: 3                     # copies of each object; with fewer nodes than this, one on each node
-  r: quorum                # copies that must answer a read: a number up to n, or quorum (majority)
-  w: quorum                # copies that must be on disk before a write succeeds: same choices
-  quorum: sloppy           # sloppy: if an owner is down, another node takes its place for a while
+  n: 3                     # replication factor; with fewer nodes than this, one on each node
+  r: quorum                # replicas that must answer a read: a number up to n, or quorum (majority)
+  w: quorum                # replicas that must be on disk before a write succeeds: same choices
+  quorum: sloppy           # sloppy: if an owner is down, a fallback node takes its place
                            # strict: only answers of the owners count
 
-gossip:                    # how fast a dead node is noticed, and how much traffic that costs
+gossip:                    # failure detection (SWIM): detection time against traffic
   profile: lan             # a set of timings: lan, wan (several sites) or local (one machine)
                            # A value other than null below replaces one timing of the profile. The
                            # numbers in brackets are those of lan. n is the number of live members.
@@ -107,9 +107,9 @@ gossip:                    # how fast a dead node is noticed, and how much traff
   suspicion_max_multiplier: null  # and after at most this many times that minimum (6.0)
   confirmations: null      # further members that must suspect it to bring the wait down to the
                            # minimum (3)
-  gossip_interval: null    # seconds between packets that only carry news (0.2)
+  gossip_interval: null    # seconds between packets that only carry updates (0.2)
   gossip_fanout: null      # members that get such a packet each time (3)
-  retransmit_multiplier: null     # each member repeats news this * ceil(log10(n + 1)) times (4)
+  retransmit_multiplier: null     # each member sends an update this * ceil(log10(n + 1)) times (4)
   exchange_interval: null  # seconds between full comparisons of the member list (30)
   reconnect_interval: null # seconds between attempts to reach a lost member (10)
   seed_interval: null      # seconds between the first attempts to reach the seeds (1.0)
@@ -117,7 +117,7 @@ gossip:                    # how fast a dead node is noticed, and how much traff
 
 limits:
   max_object_bytes: 5GiB   # largest body; a larger one is refused (status 413)
-                           # S3 clients can join larger objects from several parts, up to 419 GB.
+                           # S3 multipart uploads can be up to 419 GB.
   request_timeout: 10.0    # seconds until a request fails, unless it sets a timeout of its own
   shutdown_delay: 0.0      # seconds for which a node that is told to stop still serves, while /readyz
                            # says 503. Give a load balancer this time to take the node out.
@@ -125,11 +125,11 @@ limits:
   background_latency: 0.05 # seconds; background work slows down if 1 % of requests take longer
                            # It also does if they take 1.5 times as long as they usually do without
                            # it. It always keeps at least 5 % of the time.
-  memory_bytes: 256MiB     # memory for the bodies of all requests and answers together
+  memory_bytes: 256MiB     # memory for the bodies of all requests and responses
                            # A quarter is reserved for other nodes, and an eighth for repair. If the
                            # rest is full, clients wait, and then get status 503. Each process needs
                            # 32 MiB of it, so with more than 8 processes the default is higher.
-  connections: 10000       # client connections at once; beyond that, the longest idle are closed
+  connections: 10000       # concurrent client connections; beyond that, the longest idle are closed
   silence_timeout: 20.0    # seconds until a request is dropped if its client stops sending it
   idle_timeout: 75.0       # seconds until an unused connection is closed, or one whose client does
                            # not read its answer
@@ -139,10 +139,10 @@ limits:
   buckets_per_key: 1000    # buckets that one access key may own
   deleted_bucket_grace: 1d # how long `dynamo bucket undelete` can restore a bucket that was deleted
                            # through this node; 0 frees its data at once
-  settings_bytes: 64MiB    # memory for all buckets with their settings and rights. One bucket
-                           # takes about 1 kB, and so does one right. Deleted ones do not count.
+  settings_bytes: 64MiB    # memory for all buckets with their configuration and permissions. One bucket
+                           # takes about 1 kB, and so does one permission. Deleted ones do not count.
 
-repair:                    # how nodes find and repair lost, outdated or damaged copies
+repair:                    # anti-entropy and scrubbing
   interval: 600.0          # longest time in seconds between two comparisons of the same two nodes;
                            # about half of it while nothing is written
   scrub_bytes_per_second: 8MiB/s  # Each node also reads its whole disk again to find damage. This
@@ -154,14 +154,14 @@ lifecycle:                 # rules by which S3 clients let old files expire
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one
 
 events:                    # changes of buckets, for other programs; see docs/guides/events.md
-  keep_seconds: 7d         # a reader or a target may stay away so long and miss nothing
+  keep_seconds: 7d         # a reader or a target may be down this long without missing changes
   webhooks: {}             # the only URLs that buckets may send events to, the same on all nodes,
                            # e.g. {thumbnails: {url: "http://192.0.2.7:8080/", token_file: ./token}}
 
 log:
   format: text             # text: one line for each event; json: one JSON object for each event
   level: info              # critical, error, warn, info, debug or trace
-  audit_bytes: 200MB       # room for the audit log, which `dynamo audit` searches; 0 for none
+  audit_bytes: 200MB       # size limit of the audit log, which `dynamo audit` searches; 0 for none
   audit: null              # a file for a copy of it, e.g. ./audit.log, with JSON on each line
   audit_scope: changes     # changes: deletes, refusals, and changes of keys, buckets and the ring
                            # all: also every request for a file

@@ -1,7 +1,7 @@
 """Sphinx configuration for `make docs`.
 
 The source directory is the repository, and the pages are plain Markdown, so their links also work
-in a checkout. Navigation and the command reference are added here, during the build.
+in a checkout. Navigation and the references of commands and settings are added during the build.
 """
 
 from __future__ import annotations
@@ -61,6 +61,8 @@ def complete_page(app: Sphinx, name: str, source: list[str]) -> None:
         source[0] += toctree(["*"])
     elif name == "docs/reference/commands":
         source[0] += render_commands()
+    elif name == "docs/reference/configuration":
+        source[0] += f"\n## All settings\n\n```yaml\n{(ROOT / 'conf/node.yaml').read_text()}```\n"
 
 
 def publish_front_page(app: Sphinx, error: Exception | None) -> None:
