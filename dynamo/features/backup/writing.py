@@ -7,8 +7,6 @@ by its saved copy in the same way.
 
 from __future__ import annotations
 
-from contextlib import ExitStack
-
 import attrs
 from msgspec.structs import replace
 
@@ -38,29 +36,23 @@ from dynamo.features.backup.rules.saved import (
     finish_draft,
 )
 from dynamo.features.object_lock.rules import why_locked
+from dynamo.features.s3.multipart.import_parts import ImportParts
 from dynamo.features.s3.multipart.stored_parts import (
-    find_parts,
-    find_upload_ids,
-    join_chunks,
     remove_upload,
 )
 from dynamo.features.versioning.rules.file_versions import with_place_kept
 from dynamo.http.request_body import BufferedBody, incomplete
-from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, part_key
+from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
 from dynamo.runtime.outcomes import all_outcomes, results_in_batches
-
-UPLOADS_MAX = 1000
-"""Uploads of one file among which that of a content is looked for."""
 
 _RESTORE_BESIDE = "Restore it into another bucket with --as NAME."
 
@@ -191,44 +183,29 @@ class RestoreTarget:
 
         `damaged` is the unreadable version that it replaces, if any.
         """
-        coordinator, bucket, key = self.coordinator, self.bucket, record.name.encode()
-        replicas = coordinator.replicas
-        quorum, write = replicas.quorum_for(bucket, self._options, "write"), replicas.write_id(None)
-        bodies: list[ReceivedBody] = []
-
-        async def receive(body: ByteSource, *, in_chunks: bool) -> Version:
-            upload = Upload(body=body, in_chunks=in_chunks, is_plain=True)
-            bodies.append(await coordinator.contents.receive(upload, bucket, key, quorum, write))
-            undo.callback(coordinator.bodies.discard, bodies[-1])
-            return bodies[-1].draft
-
+        bucket, parts = self.bucket, self._parts_of(record.key)
         if record.version_id == NULL and has_versions(bucket.properties):
             # Otherwise it would hide the versions that were written before its delete.
             saved = replace(saved, meta=with_place_kept(saved.meta, saved.stamp, stamp))
-        with ExitStack() as undo:
+        with VersionImport(self.coordinator, bucket, record.name.encode(), self._options) as target:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)
-            draft = await receive(
-                rest if is_large else BufferedBody(saved.body), in_chunks=is_large
-            )
+            body = rest if is_large else BufferedBody(saved.body)
+            draft = await target.receive(Upload(body=body, in_chunks=is_large, is_plain=True))
             if part_list:
-                await receive(BufferedBody(part_list), in_chunks=True)
                 told = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
                 saved = replace(saved, meta={**saved.meta, PARTS_META: told})
             if part_list or saved.upload_id:
-                parts = [*await self._read_segments(record.key, saved), draft]
-                members = tuple(member.name for member in coordinator.view.ring.members)
-                draft = await receive(join_chunks(parts, part_list, members), in_chunks=True)
+                count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
+                segments = await parts.read(saved.upload_id, count)
+                if len(segments) < count:
+                    raise NotReady("A client has ended the upload that had a part of its content.")
+                draft = await parts.join(target, [*segments, draft], part_list)
             if draft.size != saved.size:
                 raise BadRequest("bad_body", "The content does not have the size of its version.")
             if damaged is not None:
                 self._check_lock(damaged, draft)
-            quorum = replicas.quorum_for(bucket, self._options, "write")
-            draft = finish_draft(draft, saved, stamp)
-            await replicas.write(WriteOrder(bucket.bucket_id, key, draft, seen, quorum))
-            undo.pop_all()
-        for received in bodies:
-            coordinator.contents.release_fallbacks(received, bucket, key, quorum)
+            await target.commit(finish_draft(draft, saved, stamp), seen)
 
     def _check_lock(self, damaged: Version, draft: Version) -> None:
         """Refuse to repair a locked version unless digests prove that the content is the same."""
@@ -236,34 +213,18 @@ class RestoreTarget:
         if why and (draft.chunks, draft.body) != (damaged.chunks, damaged.body):
             raise Refused("locked", f"{why} {_RESTORE_BESIDE}")
 
-    async def _read_segments(self, key: str, saved: SavedVersion) -> list[Version]:
-        read = self.coordinator.replicas.read
-        numbers = range(1, saved.size // SEGMENT_BYTES + 1 if saved.upload_id else 0)
-        found = await results_in_batches(
-            read(self.bucket, part_key(key, saved.upload_id, number), self._options)
-            for number in numbers
-        )
-        if not all(each.record.siblings() for each in found):
-            raise NotReady("A client has ended the upload that had a part of its content.")
-        return [each.record.siblings()[0] for each in found]
+    def _parts_of(self, key: str) -> ImportParts:
+        return ImportParts(self.coordinator, self.bucket, key, self._options)
 
     async def find_upload(self, wanted: UploadWanted) -> SegmentUpload:
         """Return the upload for the segments of a content. Begin one if there is none."""
-        coordinator, name, key = self.coordinator, self.bucket.name, wanted.key
-        for upload_id in await find_upload_ids(coordinator, name, key, UPLOADS_MAX):
-            if upload_id.endswith(wanted.content_name):
-                parts = await find_parts(coordinator, name, key, upload_id)
-                return SegmentUpload(upload_id, [int(p.key.rpartition("/")[2]) for p in parts])
-        upload_id = make_upload_id(coordinator.wall_ms(), wanted.content_name)
-        await self._put(marker(key, upload_id), BufferedBody(b""))
-        return SegmentUpload(upload_id, [])
+        parts = self._parts_of(wanted.key)
+        return SegmentUpload(*await parts.resume(wanted.content_name, checks_quota=False))
 
     async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
         """Store a segment as a part of its upload."""
         key = part_key(wanted.key, wanted.upload_id, wanted.number)
-        await self._put(key, BodySection(body, SEGMENT_BYTES))
-
-    async def _put(self, key: str, body: ByteSource) -> None:
+        body = BodySection(body, SEGMENT_BYTES)
         upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
         await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
 

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import read_copy, size_in
-from dynamo.features.mirrors.receive_from_cluster import write_record
 from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Copy, OverwriteGuard
 from dynamo.features.mirrors.s3_client.header_encoding import META
 from dynamo.features.mirrors.s3_client.labels import decoded_headers
@@ -26,13 +25,13 @@ from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
-from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.formats.authors import MIRROR, with_author
 from dynamo.kernel.model.formats.metadata import HTTP_MARK
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
-from dynamo.kernel.model.record import Version
 
 _HTTP = re.compile(r"cache-control|expires|content-(disposition|encoding|language)")
 _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
@@ -98,16 +97,15 @@ class Fetcher:
             await self._store(held, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
 
     async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
-        def finish(draft: Version) -> Version:
-            draft = with_author(draft, MIRROR)
-            return replace(draft, stamp=stamp, etag=draft.etag if etag is None else etag)
-
         assert held.found is not None
         coordinator, bucket = self.source.coordinator, self.source.bucket
         # What a client has written since the read stays.
         context = None if bucket.properties.conflicts == "latest" else held.found.record.context
         key = record_key(held.key, held.id)
-        await write_record(coordinator, bucket, key, upload, finish, context)
+        with VersionImport(coordinator, bucket, key.encode(), STRICT) as target:
+            draft = with_author(await target.receive(upload), MIRROR)
+            etag = draft.etag if etag is None else etag
+            await target.commit(replace(draft, stamp=stamp, etag=etag), context)
         await self.source.announce(stamp)
         if (await self.source.read_one(WantedFile(held.key), held.id)).version.stamp != stamp:
             raise DeliveryFailed("The file has changed here while its copy was fetched.")

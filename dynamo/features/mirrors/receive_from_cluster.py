@@ -1,8 +1,4 @@
-"""Takes the offers of a mirror in another cluster (`dynamo.features.mirrors.rules.offers`).
-
-A large content arrives as the parts of an ordinary upload. The id of that upload ends in the name
-of the content, so a sender that was interrupted finds it again.
-"""
+"""Receives the offers of a mirror in another cluster (`dynamo.features.mirrors.rules.offers`)."""
 
 from __future__ import annotations
 
@@ -35,33 +31,29 @@ from dynamo.features.object_lock.rules import (
     why_locked,
 )
 from dynamo.features.quotas.service import BucketFull, excess
+from dynamo.features.s3.multipart.import_parts import ImportParts
 from dynamo.features.s3.multipart.stored_parts import (
-    find_parts,
-    find_upload_ids,
-    join_chunks,
     remove_upload,
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.http.request import Deletion
 from dynamo.http.request_body import BufferedBody
-from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
-from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
 from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
 from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
-from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
-from dynamo.kernel.model.record import Context, Version
+from dynamo.kernel.model.record import Version
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.outcomes import results_in_batches
 
-UPLOADS_MAX = 1000
-"""Uploads of one file among which that of a content is looked for."""
+_Content = ByteSource | list[Version]
+"""The bytes of a version, or the uploaded parts that hold them."""
 
 
 def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
@@ -159,7 +151,7 @@ class OfferReceiver:
             upload_id, lacking = await self._find_upload(offer)
             if lacking:
                 return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
-            await self._replace(held, offer, await self._join_pieces(offer, upload_id))
+            await self._replace(held, offer, await self._read_pieces(offer, upload_id))
         elif offer.is_deleted or DELETE_MARKER in offer.meta:
             for_good = offer.version_id if offer.is_deleted and offer.version_id != NULL else ""
             with self.deleting(self.bucket.name, offer.key, for_good):
@@ -186,7 +178,7 @@ class OfferReceiver:
         body = self.coordinator.contents.stored(found, held) if has_copies else BufferedBody(b"")
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
 
-    async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
+    async def _replace(self, held: Version | None, offer: Offer, body: _Content) -> None:
         stamp, meta = stamp_for(held, offer), dict(offer.meta)
         meta.pop(RESTORED, None)  # These bytes have come anew, so they count for the size limit.
         sender = decode_author(self.access.author()) or Author(MIRROR)
@@ -217,10 +209,15 @@ class OfferReceiver:
         await self._write(offer, body, finish)
 
     async def _write(
-        self, offer: Offer, body: ByteSource, finish: Callable[[Version], Version]
+        self, offer: Offer, body: _Content, finish: Callable[[Version], Version]
     ) -> None:
-        key, upload = record_key(offer.key, offer.version_id), Upload(body=body, is_plain=True)
-        await write_record(self.coordinator, self.bucket, key, upload, finish)
+        key = record_key(offer.key, offer.version_id).encode()
+        with VersionImport(self.coordinator, self.bucket, key, STRICT) as target:
+            if isinstance(body, list):
+                draft = await self._parts_of(offer).join(target, body, offer.part_list)
+            else:
+                draft = await target.receive(Upload(body=body, is_plain=True))
+            await target.commit(finish(draft))
 
     async def _require_room(self, offer: Offer) -> None:
         limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
@@ -239,75 +236,32 @@ class OfferReceiver:
             return ()
         return (Document(RETENTION, 0, default.begin(self.coordinator.wall_ms()).encode()),)
 
-    async def _end_uploads(self, offer: Offer, sparing: str = "") -> str:
-        """Remove the sender's uploads for a record. Return the id of one that ends in `sparing`."""
-        coordinator, name = self.coordinator, self.bucket.name
-        spared, own = "", _digest(self.request.site, offer.version_id)
-        for upload_id in await find_upload_ids(coordinator, name, offer.key, UPLOADS_MAX):
-            if sparing and not spared and upload_id.endswith(sparing):
-                spared = upload_id
-            elif own in upload_id:
-                await remove_upload(coordinator, name, offer.key, upload_id)
-        return spared
+    def _parts_of(self, offer: Offer) -> ImportParts:
+        return ImportParts(self.coordinator, self.bucket, offer.key, STRICT)
+
+    async def _end_uploads(self, offer: Offer, sparing: str = "") -> None:
+        """Remove the sender's uploads for a record, except those whose id ends in `sparing`."""
+        own = _digest(self.request.site, offer.version_id)
+        for upload_id in await self._parts_of(offer).list_uploads():
+            if own in upload_id and not (sparing and upload_id.endswith(sparing)):
+                await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
 
     async def _find_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
         """Return the id of the upload for a content, and the numbers of the missing pieces."""
-        coordinator, name = self.coordinator, self.bucket.name
-        unique = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
-        upload_id = await self._end_uploads(offer, sparing=unique)
-        if not upload_id:
-            upload_id = make_upload_id(coordinator.wall_ms(), unique)
-            begun = Upload(body=BufferedBody(b""), is_plain=True)
-            await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
-        parts = await find_parts(coordinator, name, offer.key, upload_id)
-        there = {int(part.key.rpartition("/")[2]) for part in parts}
-        return upload_id, tuple(n for n in range(1, offer.pieces + 1) if n not in there)
+        name = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
+        await self._end_uploads(offer, sparing=name)
+        upload_id, stored = await self._parts_of(offer).resume(name, checks_quota=True)
+        return upload_id, tuple(sorted({*range(1, offer.pieces + 1)} - {*stored}))
 
-    async def _join_pieces(self, offer: Offer, upload_id: str) -> StoredBody:
-        """Return the content that consists of the pieces of an upload."""
-        coordinator, name = self.coordinator, self.bucket.name
-        listed = await find_parts(coordinator, name, offer.key, upload_id)
-        found = await results_in_batches(
-            coordinator.get(name, each.key, options=STRICT) for each in listed
-        )
-        pieces = [version for each in found for version in each.record.siblings()]
+    async def _read_pieces(self, offer: Offer, upload_id: str) -> list[Version]:
+        pieces = await self._parts_of(offer).read(upload_id, offer.pieces)
         if sum(piece.size for piece in pieces) != offer.size:
-            await remove_upload(coordinator, name, offer.key, upload_id)
+            await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
             raise NotReady("The pieces of the file do not add up to its size. They are sent again.")
-        if offer.part_list:
-            body = BufferedBody(offer.part_list)
-            upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
-            await coordinator.put(name, list_key(offer.key, upload_id), upload, options=STRICT)
-        members = tuple(member.name for member in coordinator.view.ring.members)
-        return join_chunks(pieces, offer.part_list, members)
+        return pieces
 
     def _now(self) -> int:
         return self.coordinator.replicas.stamp()
-
-
-async def write_record(
-    coordinator: Coordinator,
-    bucket: Bucket,
-    record: str,
-    upload: Upload,
-    finish: Callable[[Version], Version],
-    context: Context | None = None,
-) -> None:
-    """Store a content in a record, as the version that `finish` makes of its draft."""
-    key = record.encode()
-    quorum, write = (
-        coordinator.replicas.quorum_for(bucket, STRICT, "write"),
-        coordinator.replicas.write_id(None),
-    )
-    received = await coordinator.contents.receive(upload, bucket, key, quorum, write)
-    try:
-        quorum = coordinator.replicas.quorum_for(bucket, STRICT, "write")
-        order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, quorum)
-        await coordinator.replicas.write(order)
-    except BaseException:
-        coordinator.bodies.discard(received)
-        raise
-    coordinator.contents.release_fallbacks(received, bucket, key, quorum)
 
 
 def _digest(*texts: str) -> str:

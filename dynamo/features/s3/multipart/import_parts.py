@@ -1,0 +1,67 @@
+"""Resumable imports: restores and mirrors send a large content as the parts of a multipart upload.
+
+The id of the upload ends in a name for the content, so an interrupted sender finds it again.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.s3.multipart.stored_parts import find_parts, find_upload_ids, join_chunks
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.version_import import VersionImport
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, part_key
+from dynamo.kernel.model.record import Version
+from dynamo.runtime.outcomes import results_in_batches
+
+UPLOADS_MAX = 1000
+"""Uploads of one file that are searched."""
+
+
+@attrs.frozen
+class ImportParts:
+    """The uploads that hold parts of imported versions of the file `key`."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    key: str
+    options: RequestOptions
+
+    async def list_uploads(self) -> list[str]:
+        """Return the ids of the file's incomplete uploads, including those of clients."""
+        return await find_upload_ids(self.coordinator, self.bucket.name, self.key, UPLOADS_MAX)
+
+    async def resume(self, content_name: str, *, checks_quota: bool) -> tuple[str, list[int]]:
+        """Find or start the upload of a content. Return its id and the numbers of its parts."""
+        coordinator, name, key = self.coordinator, self.bucket.name, self.key
+        for upload_id in await self.list_uploads():
+            if upload_id.endswith(content_name):
+                parts = await find_parts(coordinator, name, key, upload_id)
+                return upload_id, [int(part.key.rpartition("/")[2]) for part in parts]
+        upload_id = make_upload_id(coordinator.wall_ms(), content_name)
+        empty = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)
+        await coordinator.put(name, marker(key, upload_id), empty, options=self.options)
+        return upload_id, []
+
+    async def read(self, upload_id: str, count: int) -> list[Version]:
+        """Return those of the parts 1 to `count` that exist."""
+        keys = (part_key(self.key, upload_id, number + 1) for number in range(count))
+        read = self.coordinator.replicas.read
+        found = await results_in_batches(read(self.bucket, key, self.options) for key in keys)
+        return [part for each in found for part in each.record.siblings()[:1]]
+
+    async def join(self, target: VersionImport, parts: list[Version], part_list: bytes) -> Version:
+        """Return a draft with the content of these parts.
+
+        `part_list` describes the parts in which a client uploaded the original, if it did.
+        """
+        if part_list:
+            await target.receive(
+                Upload(body=BufferedBody(part_list), in_chunks=True, is_plain=True)
+            )
+        members = tuple(member.name for member in self.coordinator.view.ring.members)
+        body = join_chunks(parts, part_list, members)
+        return await target.receive(Upload(body=body, in_chunks=True, is_plain=True))

@@ -1,0 +1,62 @@
+"""Imports a version that was written elsewhere, such as in a backup or in another cluster.
+
+Unlike `Coordinator.put`, an import lets the caller set the timestamp, ETag and metadata, and writes
+exactly the record that it names. The caller checks quotas and object locks.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Context, Version
+
+
+@attrs.define(eq=False)
+class VersionImport:
+    """A context manager for one version: `receive` its content, then `commit` it.
+
+    Leaving the block without a successful commit frees the chunks that no record references.
+    """
+
+    _coordinator: Coordinator
+    _bucket: Bucket
+    _record_key: bytes
+    _options: RequestOptions
+    _write_id: bytes = attrs.field(init=False)
+    _uncommitted: list[ReceivedBody] = attrs.field(init=False, factory=list)
+
+    def __enter__(self) -> VersionImport:
+        self._write_id = self._coordinator.replicas.write_id(None)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        while self._uncommitted:
+            self._coordinator.bodies.discard(self._uncommitted.pop())
+
+    async def receive(self, upload: Upload) -> Version:
+        """Send a content, or a part of one, to the replicas. Return a draft that describes it."""
+        received = await self._coordinator.contents.receive(
+            upload, self._bucket, self._record_key, self._quorum(), self._write_id
+        )
+        self._uncommitted.append(received)
+        return received.draft
+
+    async def commit(self, version: Version, context: Context | None = None) -> None:
+        """Write a version made from a draft. `context` is as in `Coordinator.put`."""
+        coordinator, bucket, key = self._coordinator, self._bucket, self._record_key
+        quorum = self._quorum()  # The ring may have changed while the content arrived.
+        await coordinator.replicas.write(
+            WriteOrder(bucket.bucket_id, key, version, context, quorum)
+        )
+        committed, self._uncommitted = self._uncommitted, []
+        for received in committed:
+            coordinator.contents.release_fallbacks(received, bucket, key, quorum)
+
+    def _quorum(self) -> QuorumOptions:
+        return self._coordinator.replicas.quorum_for(self._bucket, self._options, "write")
