@@ -32,8 +32,8 @@ from dynamo.kernel.model.formats.metadata import HTTP_MARK
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
+from dynamo.rest.write_headers import STORED
 
-_HTTP = re.compile(r"cache-control|expires|content-(disposition|encoding|language)")
 _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
 
 
@@ -121,6 +121,6 @@ def _meta_in(head: TargetAnswer) -> dict[str, str]:
     for name, text in decoded_headers(head).items():
         if name.startswith(start):
             meta[name.removeprefix(start)] = text
-        elif _HTTP.fullmatch(name):
+        elif name.encode() in STORED:
             meta[HTTP_MARK + name] = text
     return meta

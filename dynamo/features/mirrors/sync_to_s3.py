@@ -37,10 +37,10 @@ from dynamo.features.mirrors.rules.version_plan import (
 )
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import (
+    differing_headers,
     is_copy_of,
     label_in,
     label_of,
-    list_omissions,
     sender_in,
 )
 from dynamo.features.mirrors.s3_client.listing import Listed
@@ -213,7 +213,7 @@ class S3Sync:
         etags = {original.version.etag, etag_in(head).lower()}
         if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
             return Mismatch("different", reason="It has another MD5.")
-        if names := list_omissions(original, head):
+        if names := differing_headers(original, head):
             return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
         return None
 

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
+from dynamo.rest.write_headers import STORED
 from dynamo.sim.world.reactor import Reactor
 from tests.support.other_stores import (
     B2,
@@ -428,3 +429,32 @@ def test_a_mirror_says_what_its_copies_lack(kind, limits):
     assert scene.store.bodies() == {"a": b"x", "b": b"x"}
     scene.here.restart()
     assert scene.verify() == ({"a": "partial"} if limits else {})
+
+
+COPIED_HEADERS = [*(name.decode() for name in STORED), "x-amz-meta-a"]
+
+
+def test_a_header_that_is_removed_from_a_file_is_removed_from_its_copy():
+    scene, values = Scene(), dict.fromkeys(COPIED_HEADERS, "x")
+    values["content-disposition"] = 'inline; filename="content-disposition"'
+    for name, value in values.items():
+        scene.here.ask("PUT", f"/box/{name}", b"same", {name: value.encode()})
+    scene.copy()
+    for name in values:
+        assert name in scene.store.current(name).headers
+        scene.here.ask("PUT", f"/box/{name}", b"same")
+    settle(scene.here)
+    assert [name for name in values if name in scene.store.current(name).headers] == []
+
+
+def test_verify_reports_each_extra_header_except_a_default_of_the_store():
+    scene = Scene()
+    for name in (*COPIED_HEADERS, "dir/a,b"):
+        scene.here.put(name)
+    scene.copy()
+    for name in COPIED_HEADERS:
+        scene.store.current(name).headers[name] = "attachment"
+    scene.store.current("dir/a,b").headers["content-disposition"] = 'inline; filename="a%2Cb"'
+    assert scene.verify() == dict.fromkeys(COPIED_HEADERS, "partial")
+    scene.here.verify(scene.mirror["id"], repair=True)
+    assert scene.verify() == {}

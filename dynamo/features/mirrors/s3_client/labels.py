@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from urllib.parse import unquote_plus
 
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.mirrors.s3_client.header_encoding import META, is_same_text, read_text
@@ -11,6 +12,7 @@ from dynamo.features.mirrors.source_bucket import Original
 from dynamo.kernel.model.formats.metadata import HTTP_MARK, shown_meta
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
+from dynamo.rest.write_headers import STORED
 
 LABEL = META + b"dynamo-original"
 """The metadata that names the original of a copy."""
@@ -19,9 +21,7 @@ _CACHING = b"cache-control"
 _DIRECTIVE = re.compile(rb"(?:^|, ?)dynamo-original=([!-+\--~]+)$")
 """The label of a copy whose metadata is full. Caches ignore the directive (RFC 9111 §5.2.3)."""
 
-_STORED = (b"cache-control", b"content-encoding", b"content-language", b"expires")
-"""Headers of HTTP that a copy has only if its original has. Some stores add a disposition."""
-
+_INLINE = re.compile(r'inline; filename="?(.*?)"?')
 _NEVER_CACHE = b"max-age=0, no-cache, no-store"
 
 
@@ -91,19 +91,24 @@ def is_copy_of(original: Original, head: TargetAnswer) -> bool:
     version, size = original.version, b"%d" % original.version.size
     if label_in(head) == label_of(original):
         return head.headers.get(b"content-length", size) == size
-    return etag_in(head) == version.etag and not list_omissions(original, head)
+    return etag_in(head) == version.etag and not differing_headers(original, head)
 
 
-def list_omissions(original: Original, head: TargetAnswer) -> list[str]:
-    """Return the names of the headers and the metadata in which a copy differs."""
+def differing_headers(original: Original, head: TargetAnswer) -> list[str]:
+    """Return the headers in which a copy differs from what `headers_of` sends, extra ones too."""
     here, there = headers_of(original.version), _without_directive(head.headers)
-    names = {name for name in there if name.startswith(META) or name in _STORED} - {LABEL}
-    different = [
-        name
-        for name in names | here.keys()
-        if not (name in here and name in there and is_same_text(name, here[name], there[name]))
-    ]
-    # B2 forbids to cache what has no Cache-Control of its own.
-    if _CACHING in different and _CACHING not in here and there[_CACHING] == _NEVER_CACHE:
-        different.remove(_CACHING)
-    return sorted(name.decode(errors="replace") for name in different)
+    extra = {name for name in there if name.startswith(META) or name in STORED} - {LABEL, *here}
+    # In the copy of another version, what looks like a default may have been sent with it.
+    if label_in(head) in ("", label_of(original)):
+        extra = {name for name in extra if not _is_default(original.key, name, there[name])}
+    changed = {
+        name for name in here if not (name in there and is_same_text(name, here[name], there[name]))
+    }
+    return sorted(name.decode(errors="replace") for name in extra | changed)
+
+
+def _is_default(key: str, name: bytes, value: bytes) -> bool:
+    """Return True for a header that SeaweedFS or B2 adds to an object stored without it."""
+    if name == b"content-disposition" and (found := _INLINE.fullmatch(read_text(name, value))):
+        return key.rstrip("/").rpartition("/")[2] in (found[1], unquote_plus(found[1]))
+    return (name, value) == (_CACHING, _NEVER_CACHE)
