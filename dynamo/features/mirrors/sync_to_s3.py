@@ -162,7 +162,7 @@ class S3Sync:
             await self.uploader.give_up(key)
         if original is None and not has_copy:
             return None, True
-        if original is not None and has_copy and is_copy_of(original, head):
+        if original is not None and has_copy and self._is_current(original, head):
             found = await self._look_closer(original, "", head)
             if found is None or self._is_trial or tries:
                 return found or await self._match_tags(original, {}), True
@@ -192,6 +192,17 @@ class S3Sync:
         # A repair looks at what it has sent.
         return found, is_same and not (self.task == "repair" and original and not tries)
 
+    def _is_current(self, original: Original, head: TargetAnswer) -> bool:
+        """Return True if a copy is of this version, or of another one that is equal to it."""
+        is_other = label_in(head) != label_of(original)
+        return is_copy_of(original, head) and not (
+            is_other and self._lacks_encryption(original, head)
+        )
+
+    def _lacks_encryption(self, original: Original, head: TargetAnswer) -> bool:
+        is_encrypted = ENCRYPTION in head.headers or self.uploader.probes.always_encrypts
+        return bool(key_kind(original.version)) and not is_encrypted
+
     async def _put(self, original: Original, condition: Headers) -> TargetAnswer:
         self._sizes[original.key] = original.version.size
         answer = await self.uploader.put(self.source, original, condition)
@@ -213,6 +224,8 @@ class S3Sync:
         etags = {original.version.etag, etag_in(head).lower()}
         if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
             return Mismatch("different", reason="It has another MD5.")
+        if self._lacks_encryption(original, head):
+            return Mismatch("different", reason="It is not encrypted.")
         if names := differing_headers(original, head):
             return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
         return None

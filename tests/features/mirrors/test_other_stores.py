@@ -458,3 +458,15 @@ def test_verify_reports_each_extra_header_except_a_default_of_the_store():
     assert scene.verify() == dict.fromkeys(COPIED_HEADERS, "partial")
     scene.here.verify(scene.mirror["id"], repair=True)
     assert scene.verify() == {}
+
+
+def test_the_encryption_of_a_file_is_copied_and_verified():
+    scene = Scene(B2)
+    scene.here.put("a", b"same")
+    scene.copy()
+    assert SSE not in scene.store.current("a").headers
+    scene.here.put("a", b"same", x_amz_server_side_encryption="AES256")
+    settle(scene.here)
+    assert scene.verify() == {}
+    del scene.store.current("a").headers[SSE]
+    assert scene.verify() == {"a": "different"}

@@ -108,11 +108,16 @@ class StoreProbes:
                 return not await self.target.is_listed(key)
         return False
 
+    @property
+    def always_encrypts(self) -> bool:
+        """True if the store encrypts every object without saying so in a header."""
+        return f".{self.target.client.url.host}".endswith(_ALWAYS_ENCRYPT)
+
     async def find_encryption(self, key: str) -> Headers:
         """Return the headers with which the store encrypts. Raise `DeliveryFailed` if none do."""
         if self._encryption is not None:
             return self._encryption
-        if f".{self.target.client.url.host}".endswith(_ALWAYS_ENCRYPT):
+        if self.always_encrypts:
             return {}
         why = "The other store would not encrypt the copy."
         # The bucket's own default comes first. It may name a key, and a policy may demand that.
