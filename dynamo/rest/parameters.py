@@ -85,6 +85,8 @@ VERSION_TAG: Named = {"ETag": about(str, "A text in quotes that changes with the
 UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
 
 _DEFAULTS = RequestOptions()
+_S3_OPTION = re.compile("x-amz-(acl|grant|server-side|object-lock|copy|if-|tagging|meta)", re.I)
+"""Matches S3 headers that a presigned URL can have in its query, and that `/v1` would ignore."""
 _NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
 SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
 """Seconds as programs print them, also `0.30000000000000004` and `1e-05`."""
@@ -112,7 +114,7 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
             name, value = raw_name.decode(), raw_value.decode()
         except UnicodeDecodeError:
             raise _bad("The query is not valid UTF-8.") from None
-        if is_link and name.startswith("X-Amz-"):
+        if is_link and name.startswith("X-Amz-") and not _S3_OPTION.match(name):
             continue  # The signature of a presigned link, which is checked before.
         if name not in allowed:
             known = ", ".join(sorted(allowed)) or "none"

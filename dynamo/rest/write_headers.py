@@ -109,7 +109,7 @@ _DEMAND = re.compile(
     rb"content-|(repr-)?digest\Z|x-dynamo-|x-(http-)?method|x-copy-from|x-delete-(at|after)|x-object-meta-"
     rb"|x-(amz|goog)-(meta|copy|acl|grant|tagging|storage|server-side|object-lock|website|if-"
     rb"|checksum-|metadata|mfa|write-offset|trailer|hash)"
-    rb"|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
+    rb"|x-minio-|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
 )
 """Matches headers that ask for something. If they have no effect here, the request is refused."""
 
@@ -194,6 +194,17 @@ async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
     the client has signed.
     """
     return await read_all(check_signed(request.body, request.head.fields), limit, what)
+
+
+async def refuse_body(request: Request) -> None:
+    """Reject a body, and headers that would be ignored, in a request about a whole bucket.
+
+    A client that sends `{"prefix": …}` or `{"id": …}` means to delete less than the route does.
+    """
+    refuse_unheeded(request.head.fields)
+    if (await read_small(request, META_BYTES_MAX)).strip() not in (b"", b"{}", b"null"):
+        raise BadRequest("bad_body", "This request takes no body. Send its options in the query.")
+    request.access.confirm()
 
 
 def read_text(value: bytes) -> str:

@@ -24,7 +24,7 @@ from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import COORDINATOR, Headers, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
-from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.rest.write_headers import refuse_body
 from dynamo.text.moments import timestamp
 from dynamo.text.values import SIZE
 
@@ -185,7 +185,7 @@ class BucketsApi:
         purge = read_query(request, _PURGE).get("purge", "false")
         if purge not in ("true", "false"):
             raise BadRequest("bad_parameter", "purge must be true or false.")
-        refuse_unheeded(request.head.fields)
+        await refuse_body(request)
         node, _ = await self.coordinator.delete_bucket(
             name,
             purge=purge == "true",

@@ -1,0 +1,22 @@
+"""Options that `/v1` would ignore are rejected where that could delete or expose data."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.support.s3 import API_PORT, S3Cluster
+
+
+def test_options_in_the_wrong_place_change_nothing() -> None:
+    s3 = S3Cluster(1)
+    s3.make_bucket()
+    s3.put("kept", b"old")
+    ask = partial(s3.ask, port=API_PORT)
+    encrypted = "X-Amz-Signature=0&X-Amz-Server-Side-Encryption=AES256"
+    assert ask("PUT", f"/v1/buckets/box/objects/kept?{encrypted}", b"new").status == 400
+    assert ask("DELETE", "/v1/buckets/box", b'{"prefix": "tmp/"}').status == 400
+    assert ask("DELETE", "/v1/buckets/box", b"{}").status == 204
+    assert ask("POST", "/v1/deleted-buckets/box/purge", b'{"id": 7}').status == 400
+    assert ask("POST", "/v1/deleted-buckets/box/purge", headers={"If-Match": '"7"'}).status == 501
+    assert ask("POST", "/v1/deleted-buckets/box/undelete").status == 204
+    assert s3.get("kept").body == b"old"
