@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.clients.other_stores import RealStore, run_minio
-from tests.clients.s3_server import CA_VARIABLES, COMMAND_S, wait_for
+from tests.clients.s3_server import CA_VARIABLES, COMMAND_S, find_installed, wait_for
+from tests.support.prerequisites import require
 from tests.support.processes import Cluster, free_ports
 from tests.support.s3 import ADMIN
 from tests.support.sources import ROOT
-
-pytestmark = [pytest.mark.needs(tool) for tool in ("minio", "mc", "rclone")]
 
 OBJECTS = {
     "img/1": {},
@@ -33,12 +30,14 @@ OBJECTS = {
 
 @pytest.fixture
 def stores(
-    authority: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tuple[RealStore, RealStore]]:
     """Return MinIO and a node, which mc and rclone know as `old` and `new`."""
     for name in CA_VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    find_installed(monkeypatch)
+    for tool in ("minio", "mc", "rclone"):
+        require(tool)
     monkeypatch.setenv("RCLONE_CONFIG", str(tmp_path / "rclone.conf"))
     with run_minio(tmp_path) as old:
         address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -140,7 +140,7 @@ def _check(parent: Element, schema: Mapping[str, str], code: str) -> None:
             raise S3Error(400, code, f"{parent.tag} has no element {name}. It can have: {known}.")
         if suffix == "!":
             if name not in allowed or not _is_disabled(child):
-                raise not_implemented(f"{name} in a {parent.tag} is not supported.")
+                raise not_implemented(f"{name} in {parent.tag} is not supported.")
             continue
         if name in seen and suffix != "*":
             raise S3Error(400, code, f"{parent.tag} can have the element {name} only once.")
