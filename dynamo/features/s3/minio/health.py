@@ -21,7 +21,7 @@ REUSE_S = 1.0
 """Seconds for which a result is reused. Anybody may ask, and a survey queries every member."""
 
 
-class Verdict(NamedTuple):
+class HealthVerdict(NamedTuple):
     """What the cluster can do for S3 clients, in every partition of every bucket."""
 
     can_read: bool = False
@@ -39,11 +39,11 @@ class ClusterHealth:
     coordinator: Coordinator
     redundancy: Redundancy
     _lock: DeferredLock = attrs.field(factory=DeferredLock)
-    _verdict: Verdict = attrs.field(factory=Verdict)
+    _verdict: HealthVerdict = attrs.field(factory=HealthVerdict)
     _checked_at: float = -inf
     _revision: int = -1
 
-    async def check(self) -> Verdict:
+    async def check(self) -> HealthVerdict:
         """Return a verdict that is recent and reflects the current membership."""
         clock, view = self.coordinator.clock, self.redundancy.view
         asked_at = clock.seconds()
@@ -54,10 +54,10 @@ class ClusterHealth:
                 self._checked_at, self._revision = clock.seconds(), view.revision
             return self._verdict
 
-    def _judge(self, survey: Survey) -> Verdict:
+    def _judge(self, survey: Survey) -> HealthVerdict:
         ring, buckets = survey.ring, self.coordinator.buckets
         if not ring.members:
-            return Verdict()
+            return HealthVerdict()
         settings = [BucketProperties(), *(each.properties for each in buckets.table.live.values())]
         quorums = [
             resolve_options(STRICT, each, buckets.defaults, len(ring.hosts), "read")
@@ -69,7 +69,7 @@ class ClusterHealth:
         host = ring.members_of(host_of(self.coordinator.name))
         filling = (name for name, report in reports if report.incomplete)
         unreliable = unwritable.union(host, filling, survey.unverified)
-        return Verdict(
+        return HealthVerdict(
             can_read=_has_quorums(survey, reads, absent) and _has_fragments(survey, absent),
             can_write=_has_quorums(survey, writes, unwritable),
             can_stop_host=_has_quorums(survey, reads | writes, unreliable)
