@@ -145,6 +145,7 @@ class Features:
         kernel.replica.local.handlers.update(self.processes.handlers())
         self.disks = DiskService(kernel, preparation.host_directory, self.codes.forecasts)
         self.access = AccessControl(kernel, preparation, sealing)
+        kernel.replica.local.handlers.update(self.access.setup.handlers())
         self.salvage = DiskSalvage(kernel, self.codes.moving)
         kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrap(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dynamo.features.access import messages as access
 from dynamo.features.audit import messages as audit
 from dynamo.features.codes import messages as codes
 from dynamo.features.conditions import messages as conditions
@@ -17,6 +18,7 @@ from dynamo.features.trace import messages as trace
 from dynamo.kernel.peers.message_table import MessageTable
 
 PEER_MESSAGES = MessageTable(
+    access.MESSAGES,
     audit.MESSAGES,
     codes.MESSAGES,
     conditions.MESSAGES,

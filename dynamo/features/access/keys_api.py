@@ -14,6 +14,7 @@ from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewK
 from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
+from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
@@ -268,6 +269,7 @@ class KeysApi:
         wanted = await read_json(request, _NewToken)
         self._keys.require_upgrade("This way to replace the admin token")
         await self._keys.set_admin_token(wanted.token)
+        await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, wanted.token)
         return Answer(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])

@@ -19,14 +19,18 @@ from shlex import quote
 from typing import Any
 
 import attrs
+from twisted.internet.defer import Deferred
 
 from dynamo.config.commands import credential, curl, invitation, login
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import DynamoError
-from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey
+from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey, token_digest
+from dynamo.features.access.messages import TokenDelivery, TokenReply
+from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.log import is_private, make_logger
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Run, run_here
@@ -66,6 +70,9 @@ class AccessSetup:
 
     _gave_token: bool = False
     """True if the cluster got its admin token from this process."""
+
+    _deleted_file: bool = False
+    """True if this process deleted a replaced token, whose successor may still be delivered."""
 
     _shown_key: str = ""
     """The id of the key that this node has shown as the first one, "" if it has shown none."""
@@ -125,6 +132,7 @@ class AccessSetup:
     async def _use_own_token(self) -> None:
         """Give the cluster the token in the file, or delete the file if its token was replaced."""
         token, folder = self._token, self.preparation.folder
+        is_replacement = self.keys.has_admin_token
         try:
             await self.keys.set_admin_token(token)
         except FormerToken:
@@ -133,6 +141,25 @@ class AccessSetup:
             if folder is not None and folder.read("admin") == token:
                 folder.delete("admin")
                 log.info("The admin token in secrets/admin was replaced, so this file is deleted.")
+                self._deleted_file = True
+        else:
+            if is_replacement:
+                await deliver_token(self.view, self.clock, token)
+
+    def handlers(self) -> dict[Any, Any]:
+        """Return the handlers of peer requests, for `LocalReplica.handlers`."""
+        return {TokenDelivery: lambda op: Deferred.fromCoroutine(self._update_file(op.token))}
+
+    async def _update_file(self, token: str) -> TokenReply:
+        """Store the cluster's current token in `secrets/admin`, if this node keeps that file."""
+        folder = self.preparation.folder
+        if folder is not None and (self._deleted_file or (folder.where / "admin").exists()):
+            current = await self.keys.buckets.latest(ADMIN)
+            if current.properties.entry == token_digest(token):
+                folder.write("admin", f"{token}\n")
+                self._token = self._seen_token = token
+                self._deleted_file = False
+        return TokenReply()
 
     async def _set_up(self) -> bool:
         """Do what is missing. Return False if this node should soon look again."""

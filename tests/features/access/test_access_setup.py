@@ -15,6 +15,7 @@ from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.access.keys import token_digest
 from dynamo.features.access.rules.entries import FIRST
 from dynamo.features.access.setup import LATER_S, AccessSetup
+from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.model.formats.entries import ADMIN
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.logs import hearing
@@ -160,3 +161,18 @@ def test_a_token_from_any_node_counts_at_once_and_the_first_node_never_undoes_th
     other.write_text("short")
     cluster.pass_time(2)
     assert (keys.is_admin_token("a token written by hand"), first.exists()) == (True, False)
+
+
+def test_a_new_token_replaces_the_file_only_on_nodes_that_have_one(tmp_path: Path) -> None:
+    cluster = S3Cluster(2, access="keys").cluster
+    for name, node in cluster.nodes.items():
+        setup = node.access_setup
+        setup.preparation = attrs.evolve(setup.preparation, folder=SecretFolder(tmp_path / name))
+    SecretFolder(tmp_path / "n1").write("admin", "the token of the first node")
+    sender = cluster.nodes["n2"].access_setup
+    cluster.run(sender.keys.set_admin_token("the token after the rotation"))
+    for token in ("the token after the rotation", "an older token that arrives late"):
+        cluster.run(deliver_token(sender.view, sender.clock, token))
+    cluster.pass_time(LATER_S + 1)
+    found = [SecretFolder(tmp_path / name).read("admin") for name in ("n1", "n2")]
+    assert found == ["the token after the rotation", None]

@@ -1,4 +1,4 @@
-"""The verb `dynamo token rotate`."""
+"""The subcommand `dynamo token rotate`."""
 
 from __future__ import annotations
 
@@ -40,6 +40,8 @@ def command() -> None:
 @with_cluster
 def rotate(session: Session, conf: str | None, yes: bool) -> None:
     """Make a new admin token, and print it. All nodes then refuse the old one.
+
+    Nodes that have the file secrets/admin update it. A node that is down deletes it on its return.
 
     If the token is lost, run this with --conf on the machine of any node, as the user of that node.
     """
@@ -95,8 +97,8 @@ def _leave_in_file(session: Session, conf: str, token: str) -> None:
     while not _is_accepted(session, _own_login(config, folder.where / "ca.pem"), token):
         if session.timing.now() > until:
             raise Failure(
-                f"The token is in {folder.where / 'admin'}, but does not count yet. It will as "
-                "soon as this node runs with `access: keys`, and reaches most others."
+                f"The token is in {folder.where / 'admin'}, but is not valid yet. It will be as "
+                "soon as this node runs with `access: keys`, and reaches a majority."
             )
         session.timing.sleep(POLL_S)
 

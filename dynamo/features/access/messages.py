@@ -1,0 +1,25 @@
+"""The message that gives members a new admin token (`dynamo.features.access.token_delivery`)."""
+
+from __future__ import annotations
+
+from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY
+
+
+class TokenReply(PeerReply, frozen=True, tag=206):
+    """The reply to `TokenDelivery`."""
+
+
+class TokenDelivery(PeerRequest[TokenReply], frozen=True, tag=206):
+    """Ask a member to update its file `secrets/admin`, if it has one."""
+
+    lane = RELAYS
+    since = SECRET_DELIVERY
+
+    token: str
+
+    def __repr__(self) -> str:
+        return "TokenDelivery(...)"
+
+
+MESSAGES = (TokenDelivery, TokenReply)

@@ -1,0 +1,23 @@
+"""Sends a new admin token to the members, so that those with the file `secrets/admin` update it.
+
+The cluster stores only a digest of the token. A member that misses the delivery therefore cannot
+update its file, and deletes it instead (`dynamo.features.access.setup`).
+"""
+
+from __future__ import annotations
+
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.features.access.messages import TokenDelivery
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.replica.fan_out import ask_members
+
+DELIVERY_S = 3.0
+"""Seconds that a member has to update its file."""
+
+
+async def deliver_token(view: ClusterView, clock: IReactorTime, token: str) -> None:
+    """Send the token that the cluster has just accepted to all members that are up."""
+    names = {view.name, *view.layout.names()} - {*view.protocol.members_before(TokenDelivery.since)}
+    reachable = filter(view.is_healthy, sorted(names))
+    await ask_members(view, clock, reachable, TokenDelivery(token), DELIVERY_S)
