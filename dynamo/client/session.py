@@ -1,8 +1,9 @@
-"""The options that all verbs share, and what they stand for."""
+"""The options that all subcommands share, and how they warn and ask for confirmation."""
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -67,10 +68,10 @@ class Session:
             click.echo(answer.body)
 
     def print_or_say(self, answer: NodeAnswer, text: str) -> None:
-        """Print the answer if the user wants JSON, else the sentence `text` on stderr."""
+        """Print the answer with --json. Always print `text` on stderr: it may contain warnings."""
         if self.as_json:
             self.print_answer(answer)
-        elif text:
+        if text:
             click.echo(text, err=True)
 
 
@@ -94,17 +95,30 @@ def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
     return click.option("--yes", "-y", is_flag=True, help="Do not ask.")(verb)
 
 
-def confirm_or_warn(warning: str) -> None:
+def warn(warning: str) -> None:
+    """Print a warning on stderr. Neither --yes nor --json suppresses it."""
+    click.echo(f"Warning: {warning}", err=True)
+
+
+def confirm_or_warn(warning: str, yes: bool = False) -> None:
     """Ask on a terminal, and only warn a script. For commands that scripts run without --yes."""
-    if sys.stdin.isatty() and sys.stderr.isatty():
+    if not yes and sys.stdin.isatty() and sys.stderr.isatty():
         click.confirm(f"{warning} Continue?", abort=True, err=True)
     else:
-        click.echo(f"Warning: {warning}", err=True)
+        warn(warning)
 
 
-def confirm(question: str, yes: bool) -> None:
-    """Ask a question on the terminal. Raise an exception unless the answer, or `yes`, is yes."""
+def confirm(question: str, yes: bool, *, is_warning: bool = False) -> None:
+    """Ask a question on the terminal. Raise an exception unless the answer, or `yes`, is yes.
+
+    `yes` skips the prompt, but not what it tells the user. Only a single sentence, which restates
+    the command, is then omitted, unless it `is_warning`.
+    """
     if yes:
+        if is_warning or re.search(r"[.?!]\s|\n", question):
+            warn(
+                f"{question.removesuffix(' Go on?').removesuffix(' Continue?')} Confirmed by --yes."
+            )
         return
     if not sys.stdin.isatty():
         raise Failure(f"{question} Nobody can answer here. If you are sure, add --yes.", WRONG_USE)

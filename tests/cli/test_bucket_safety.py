@@ -23,11 +23,13 @@ def test_discarding_siblings_asks_on_a_terminal(
     assert len(store.requests("PUT")) == changes
 
 
-def test_a_script_that_discards_siblings_only_gets_a_warning(store: ScriptedNode) -> None:
-    result = run_command(*LATEST, url=store.url)
+@pytest.mark.parametrize("flags", [(), ("--yes", "--json")])
+def test_a_script_that_discards_siblings_only_gets_a_warning(
+    store: ScriptedNode, flags: tuple[str, ...]
+) -> None:
+    result = run_command(*LATEST, *flags, url=store.url)
     assert (result.exit_code, len(store.requests("PUT"))) == (0, 1)
     assert "siblings" in result.stderr
-    assert "siblings" not in run_command(*LATEST, "--yes", url=store.url).stderr
 
 
 def test_undelete_explains_a_name_in_use(store: ScriptedNode) -> None:

@@ -127,3 +127,16 @@ def test_an_import_names_what_it_leaves_out_and_can_be_repeated(store: ScriptedN
     assert sorted(right["bucket"] for right in key["rights"]) == ["later", "photos"]
     Path("iam.zip").write_text("something else")
     assert run_command("key", "import", "iam.zip", url=store.url).exit_code == 2
+
+
+def test_a_rotation_warns_with_yes_and_json(store: ScriptedNode) -> None:
+    store.prepare("GET /v1/secret", state(0))
+    ends = (state(3, without=["n3"], is_withheld=True), state(3, without=["n3"]))
+    store.prepare("POST /v1/secret/rotate", *ends)
+    words = ("secret", "rotate", "--without", "n3", "--yes", "--json")
+    result = run_command(*words, url=store.url)
+    assert (result.exit_code, json.loads(result.stdout)["step"]) == (0, 3)
+    assert "beside the encrypted files" in result.stderr
+    assert "keep the old secret" in result.stderr
+    older = run_command(*words, url=store.url)
+    assert (older.exit_code, "n3 may have the new secret" in older.stderr) == (1, True)

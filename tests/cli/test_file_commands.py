@@ -108,3 +108,10 @@ def test_a_file_that_cannot_be_read_can_be_replaced(store: ScriptedNode) -> None
     assert "cannot be checked for siblings" in run_command(*copy, url=store.url).stderr
     assert run_command(*copy, "--yes", url=store.url, input="new").exit_code == 0
     assert store.files() == {"f": b"new"}
+
+
+@pytest.mark.usefixtures("conflict")
+@pytest.mark.parametrize("line", ["rm photos/dir/f", "rm -r photos/dir", "cp - photos/dir/f"])
+def test_yes_does_not_hide_the_warning_about_siblings(store: ScriptedNode, line: str) -> None:
+    result = run_command(*line.split(), "--yes", "--json", url=store.url, input="new")
+    assert (result.exit_code, "siblings" in result.stderr) == (0, True)

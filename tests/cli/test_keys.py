@@ -99,6 +99,7 @@ def test_a_key_is_found_by_its_name_and_revoked(store: ScriptedNode) -> None:
     store.prepare("DELETE /v1/keys/DK1", Reply(200, told))
     result = run_command("key", "revoke", "backup", "--yes", url=store.url)
     assert result.stderr == (
+        "Warning: Revoke the key backup (DK1)? Its clients are then refused. Confirmed by --yes.\n"
         "n1 and n2 refuse it from now on. n3 cannot be reached, and will learn it later.\n"
     )
     twice = run_command("key", "rm", "web", "--yes", url=store.url)

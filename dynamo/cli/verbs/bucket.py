@@ -155,10 +155,11 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
             "the newest one counts, and of a file that has two now only the newest stays. If you "
             "agree, add --conflicts latest."
         )
-    if given.get("conflicts") == "latest" != now["conflicts"] and not yes:
+    if given.get("conflicts") == "latest" != now["conflicts"]:
         confirm_or_warn(
             f"Files in {printable(name)} that have siblings keep only the newest one. Switching "
-            "back does not restore the others."
+            "back does not restore the others.",
+            yes,
         )
     if given:
         answer = client.ask("PUT", path, body=kept | given)

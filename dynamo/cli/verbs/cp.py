@@ -82,8 +82,7 @@ def _copy_all(
 ) -> None:
     client = session.client()
     plan = CopyPlan(client, [read_place(text) for text in sources], read_place(target), deep=deep)
-    if not yes:
-        _confirm_siblings(plan)
+    _confirm_siblings(plan, yes)
     stream = _stream(plan, target)
     quiet = target == "-" and sys.stdout.isatty()
     into = TargetFolder(plan.folder) if plan.folder and stream is None else None
@@ -95,14 +94,14 @@ def _copy_all(
     copy.conclude()
 
 
-def _confirm_siblings(plan: CopyPlan) -> None:
+def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
     try:
         if found := [*map(str, plan.targets_with_siblings())]:
-            confirm_or_warn(f"This overwrites all siblings of {names(found)}.")
+            confirm_or_warn(f"This overwrites all siblings of {names(found)}.", yes)
     except Failure as failure:
         if failure.code != "quorum_not_met":
             raise
-        confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}")
+        confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
 
 
 class _Copy:

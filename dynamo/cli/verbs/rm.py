@@ -22,7 +22,7 @@ from dynamo.client.places import (
     not_there,
     read_path,
 )
-from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, confirm_or_warn, warn, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
 from dynamo.text.phrases import names, printable, spoken_count
@@ -66,14 +66,24 @@ def command(
         return
     # All questions come first, so that a "no" leaves everything as it was.
     for place in folders:
-        if not (yes or place.is_folder) and has_siblings(client, place):
-            confirm_or_warn(f"This deletes all siblings of {place}.")
+        if not place.is_folder:
+            _confirm_siblings(client, place, yes)
     agreed = {place: _agree_on(client, place, yes) for place in folders if place.is_folder}
     for place in folders:
         if place.is_folder:
             _remove_folder(session, client, place, agreed[place])
         else:
             _remove(client, place)
+
+
+def _confirm_siblings(client: NodeClient, file: StoredPath, yes: bool) -> None:
+    try:
+        if has_siblings(client, file):
+            confirm_or_warn(f"This deletes all siblings of {file}.", yes)
+    except Failure as failure:
+        if failure.code != "quorum_not_met" or not yes:
+            raise
+        warn(f"{file} cannot be checked for siblings. {failure.message}")
 
 
 def _print_files(session: Session, client: NodeClient, places: list[StoredPath]) -> None:
@@ -109,17 +119,18 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     if not files and folder.key:
         raise not_there(folder)
     more = "more than " if len(files) == COUNTED_MAX else ""
-    if files and not yes:
-        what = f"{more}{spoken_count(len(files), 'file')} in {folder}{_name_copies(client, folder)}"
+    if files:
+        copies = _name_copies(client, folder)
+        what = f"{more}{spoken_count(len(files), 'file')} in {folder}{copies}"
         if conflicts := sum(entry.get("versions", 1) > 1 for entry in files):
             what += f", including {spoken_count(conflicts, 'file')} with siblings"
-        confirm(f"Delete {what}?", yes)
+        confirm(f"Delete {what}?", yes, is_warning=bool(copies or conflicts))
     return None if more else files
 
 
 def _name_copies(client: NodeClient, folder: StoredPath) -> str:
     """Return the end of a question that names the mirrors which would delete their copies too."""
-    answer = client.ask("GET", "/v1/mirrors", accept=(403, 404))
+    answer = client.ask("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {
         each["url"]
         for each in (answer.json()["mirrors"] if answer.status == 200 else ())

@@ -51,7 +51,7 @@ def command(session: Session, timeout: float) -> None:
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:
         session.print_answer(answer)
-    elif (found := ask_redundancy(session.client())) and found["state"] != "healthy":
+    if (found := ask_redundancy(session.client())) and found["state"] != "healthy":
         click.echo(printable(" ".join(["All nodes are up.", *found["reasons"]])), err=True)
-    else:
+    elif not session.as_json:
         click.echo("All nodes are well.", err=True)

@@ -64,8 +64,7 @@ def command(
             bar.show(str(place), done=report.outcomes.total())
     if not report.outcomes:
         raise Failure(f"There is no file in {place}, and no old version is kept.", NOT_THERE)
-    if not session.as_json:
-        click.echo("\n".join(report.sum_up()), err=True)
+    click.echo("\n".join(report.sum_up()), err=True)
     if failed := report.outcomes["failed"]:
         advice = " It does no harm to run the command again." * bool(report.errors)
         raise Failure(f"Left as it is now: {spoken_count(failed, 'file')}.{advice}")

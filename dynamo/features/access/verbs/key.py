@@ -123,8 +123,8 @@ def make(
         with suppress(Failure):  # The secret must be shown in any case.
             made |= _find(client, made["id"])
         click.echo(json.dumps(made, ensure_ascii=False))
-        return
-    _show(made, is_chosen=secret is not None)
+    else:
+        _show(made, is_chosen=secret is not None)
     if not session.login.has_credentials:
         # The node would have refused to make a key for somebody without the admin token.
         click.echo(
