@@ -147,3 +147,13 @@ def test_a_sample_of_chunks_is_bounded_and_estimates_their_number() -> None:
         sample.add(content(32, str(number % 20_000)), None)
     assert len(sample.values) <= SAMPLE_MAX
     assert sample.weight * len(sample.values) == pytest.approx(20_000, rel=0.05)
+
+
+def test_a_full_owner_frees_its_part_of_an_upload_that_succeeded_without_it() -> None:
+    cluster = CodedCluster(3, "")
+    limit(cluster, "n3", SIZE // 2)
+    cluster.put("n1", "k", content(SIZE))
+    cluster.delete("n1", "k")
+    assert cluster.nodes["n3"].drive.chunks
+    cluster.pass_time(90)
+    assert cluster.stored_bytes() == 0

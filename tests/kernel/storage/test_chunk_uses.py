@@ -132,3 +132,13 @@ def test_uploads_that_never_end_are_forgotten_one_after_another() -> None:
     assert uses.is_used(b"a")
     assert uses.add_upload(b"c", b"5") == [b"a"]
     assert uses.is_used(b"b")
+
+
+def test_on_a_full_disk_only_uploads_that_are_not_renewed_expire() -> None:
+    uses, freed = ChunkUses(), list[bytes]()
+    uses.add_upload(b"a", b"renewed")
+    uses.add_upload(b"b", b"ended")
+    for _ in range(10):
+        freed += uses.keep(uses.note_full()) + uses.expire(0.0)
+        uses.renew_upload(b"renewed")
+    assert (freed, uses.is_used(b"a")) == ([b"b"], True)

@@ -83,6 +83,9 @@ class ChunkUses:
     _silent: dict[bytes, int] = attrs.field(factory=dict)
     """For the uploads that keep a chunk, the number of looks since they were last heard of."""
 
+    _expiring: set[bytes] = attrs.field(factory=set)
+    """The chunks in `_uploads` that `note_full` has already returned."""
+
     _kept: dict[bytes, None] = attrs.field(factory=dict)
     """Chunks that no record refers to, the oldest first."""
 
@@ -123,13 +126,21 @@ class ChunkUses:
 
         Slow downloads lose their chunks at once. Unfinished copies from other members expire,
         because their files may be deleted before there is space. Their sources still have them.
+        Uploads expire unless they are renewed, because they may have ended without this node.
         """
         copied = [digest for digest, uploads in self._uploads.items() if b"" in uploads]
         for digest in copied:
             self._upload_uses += STALLED not in self._uploads[digest]
             self._uploads[digest][STALLED] = None
             self._end(digest, b"")
-        return copied + self._give_up([d for d in self._kept if not self.is_copied(d)])
+        uploaded = [
+            digest
+            for digest, uploads in self._uploads.items()
+            if digest not in self._expiring and not all(n.startswith(OWN_WORK) for n in uploads)
+        ]
+        self._expiring.update(uploaded)
+        unneeded = [d for d in self._kept if not (self.is_copied(d) or d in self._expiring)]
+        return copied + uploaded + self._give_up(unneeded)
 
     def renew_reader(self, reader: str, digests: Iterable[bytes], until: float) -> list[bytes]:
         """Set which chunks a reader still needs. Return the chunks that may be freed now."""
@@ -206,6 +217,7 @@ class ChunkUses:
         """Forget all uploads of these chunks. They ended without a message."""
         for digest in digests:
             self._upload_uses -= len(self._uploads.pop(digest, ()))
+            self._expiring.discard(digest)
 
     def keep(self, digests: Iterable[bytes]) -> list[bytes]:
         """Keep chunks that no record refers to any more.
@@ -241,6 +253,7 @@ class ChunkUses:
             self._upload_uses -= 1
             if not uploads:
                 del self._uploads[digest]
+                self._expiring.discard(digest)
 
     def _unused(self, digests: Iterable[bytes]) -> list[bytes]:
         """Stop keeping those of the chunks that are not in use any more, and return them."""
