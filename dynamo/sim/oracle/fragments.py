@@ -61,8 +61,8 @@ class FragmentChecks:
     spare: dict[bytes, int] = attrs.field(factory=dict)
     """The lowest m of each bucket that has ever had a code, by the bucket's id."""
 
-    removed: tuple[str, ...] = ()
-    """The members that are being removed. A purge of fragments does not wait for them."""
+    given_up: set[str] = attrs.field(factory=set)
+    """The members that are being removed, and have been down during their removal."""
 
     def note_bucket(self, bucket: Bucket) -> None:
         if m := setting_of(bucket.properties).m:
@@ -80,8 +80,6 @@ class FragmentChecks:
                 fragment = self._add(name, mirror, row, new)
                 if risk := chunks_at_risk(self.registry.drives[name], set(fragment.own_chunks)):
                     self.registry.broken("I25", f"{name} stored a fragment, but {risk}")
-            elif old is not None and self._is_given_up(content_of(row, old)):
-                self.revived.add(content_of(row, old))
             elif old is not None:
                 self._check(content_of(row, old), f"{name} has freed a fragment")
         for row in (*changes.get("records", ()), *changes.get("held", ())):
@@ -124,14 +122,28 @@ class FragmentChecks:
             for lost in combinations(hosts, losses)
         )
 
-    def _is_given_up(self, content: RowContent) -> bool:
-        """Return True if only removed members have a content, and another knows what followed."""
-        if not (self.removed and self.is_coded(content)):
-            return False
+    def _is_needed(self, content: RowContent) -> bool:
+        """Return True if a drive has a coded version with this content that must stay readable.
+
+        The promise Kept ends when a version is replaced. A stale copy still counts, because the
+        replacing write may be lost, unless the copy is on a member that was removed while down.
+        """
+        row, mirrors = content[0], self.registry.mirrors
+        return any(
+            name not in self.given_up or not self._is_replaced(row, version)
+            for name, mirror in mirrors.items()
+            for version in _coded_in(mirror, row)
+            if content_id(version.chunks) == content[1]
+        )
+
+    def _is_replaced(self, row: bytes, version: Version) -> bool:
+        """Return True if a remaining member has seen a version, and has dropped its content."""
         mirrors = self.registry.mirrors
-        records = [mirrors[name].known(content[0]) for name in mirrors if name not in self.removed]
-        contents = [content_id(v.chunks) for record in records for v in record.versions]
-        return content[1] not in contents and any(record.has_history() for record in records)
+        return any(
+            record.context.get(version.actor, 0) >= version.counter
+            and all(other.chunks != version.chunks for other in record.versions)
+            for record in (mirrors[n].known(row) for n in mirrors if n not in self.given_up)
+        )
 
     def _add(self, name: str, mirror: Mirror, row: bytes, data: bytes) -> Fragment:
         new = mirror.fragments[row] = FRAGMENT.decode(row, data)
@@ -147,7 +159,7 @@ class FragmentChecks:
 
     def _check(self, content: RowContent, what: str) -> None:
         registry, row = self.registry, content[0]
-        if content in self.revived or not self.is_coded(content) or registry.is_gone(row):
+        if content in self.revived or not self._is_needed(content) or registry.is_gone(row):
             return
         found = registry.locate(row)
         assert found is not None

@@ -105,7 +105,6 @@ class RingChecks:
             ring = self._ring(layout.next_members)
             for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
                 self.live.broken("I20", text)
-        self._registry.coded.removed = layout.removed
         if before.stage != "steady":
             self._look_at(before)
             self.moving.followed(before, layout, self._unseen, waited_s)
@@ -121,6 +120,7 @@ class RingChecks:
         for gone in before.names():
             if not layout.knows(gone) and gone not in self.world.absent:
                 self.departed(gone, is_removed=gone in before.removed)
+        self._registry.coded.given_up &= set(layout.removed)
         if layout.stage == "steady" or not before.version:
             # The owners have changed, so every row has to be compared again.
             rows = (row for mirror in self._registry.mirrors.values() for row in mirror.records)
@@ -142,6 +142,7 @@ class RingChecks:
             there = self.world.hosts[member].node is not None
             if not there or not all(sees(v, member) for v in views if v.name != member):
                 self._unseen.add(member)
+        self._registry.coded.given_up |= self._unseen.intersection(layout.removed)
 
     def rings(self) -> list[Ring]:
         """Return the ring that reads use, and the second ring if there is one."""
