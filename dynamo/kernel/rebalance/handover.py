@@ -3,19 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import (
-    Pace,
-    deliver_record,
-    fetch_chunk,
-    other_members,
-    send_missing_chunks,
-)
+from dynamo.kernel.replica.transfer import Pace, deliver_record, send_surviving_chunks
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
 
 BLOCKED_ADVICE = (
@@ -64,13 +57,7 @@ async def deliver_what_survives(
     with suppress(MissingChunks):
         await deliver_record(view, target, merge, pace)
         return
-    source = partial(fetch_chunk, holders=[view.replica(view.name), *other_members(view, owner)])
-    lost = []
-    for digest in sorted(merge.record.chunk_digests()):
-        try:
-            await send_missing_chunks(target, [digest], source, memory=view.transfers, pace=pace)
-        except MissingChunks:
-            lost.append(digest)
+    lost = await send_surviving_chunks(view, target, sorted(merge.record.chunk_digests()), pace)
     if not context.records.read(merge.bucket_id, merge.key).chunk_digests().issuperset(lost):
         raise NotReady("The file changed while it was being copied.")
     await target.call(

@@ -38,7 +38,7 @@ from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.counting import ReadTally, majority
 from dynamo.kernel.replica.read_dependencies import is_given_up
-from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_missing_chunks
+from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_surviving_chunks
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
@@ -352,16 +352,23 @@ class CorruptionRepair(Task):
         try:
             await self._rows.mend(bucket_id, key, record, latest=latest)
         except MissingChunks as error:
-            holders = other_members(self.view, self.view.name)
             here = self.view.replica(self.view.name)
-            await send_missing_chunks(
-                here,
-                error.digests,
-                lambda digest: fetch_chunk(digest, holders),
-                memory=self.view.transfers,
-                pace=self,
-            )
-            await self._rows.mend(bucket_id, key, record, latest=latest)
+            lost = await send_surviving_chunks(self.view, here, error.digests, self)
+            if lost and not await self._is_current(bucket_id, key, tally):
+                raise
+            await self._rows.mend(bucket_id, key, record, latest=latest, lost=set(lost))
+            for digest in lost:
+                self.queue_chunk(digest, MissingChunks((digest,)))
+
+    async def _is_current(self, bucket_id: bytes, key: bytes, tally: ReadTally) -> bool:
+        """Return False if a member may have freed chunks of the record since its answer."""
+        read = peer_messages.Read(bucket_id, key, True, is_background=True)
+        replies = await all_results(self._read(name, read) for name in tally.records)
+        return all(
+            isinstance(reply, peer_messages.ReadReply)
+            and reply.record.chunk_digests() >= record.chunk_digests()
+            for reply, record in zip(replies, tally.records.values(), strict=True)
+        )
 
     async def _mend_chunk(self, digest: bytes) -> bool:
         """Try to fetch a chunk. Return True if there is nothing left to do for it."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Protocol, TypeVar
 
 import msgspec
@@ -126,6 +127,23 @@ async def send_missing_chunks(
         if lacking:
             return at + some.index(lacking[0])
     return len(digests)
+
+
+async def send_surviving_chunks(
+    view: ClusterView, target: Replica, digests: Sequence[bytes], pace: Pace | None
+) -> list[bytes]:
+    """Send `target` the chunks that it lacks, and return those that no member has.
+
+    Raises `ChunkUnavailable` if a member cannot tell whether it has one.
+    """
+    here = [] if target.name == view.name else [view.replica(view.name)]
+    source, lost = partial(fetch_chunk, holders=here + other_members(view, target.name)), []
+    for digest in digests:
+        try:
+            await send_missing_chunks(target, [digest], source, memory=view.transfers, pace=pace)
+        except MissingChunks:
+            lost.append(digest)
+    return lost
 
 
 async def deliver_record(

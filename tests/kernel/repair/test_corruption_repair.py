@@ -492,3 +492,20 @@ def test_a_record_is_not_lost_because_its_owners_wait_for_the_node_for_a_moment(
         del view.hint_holders
     cluster.mend("n2")
     assert len(n2.owned("k").siblings()) == 1
+
+
+def test_a_corrupt_record_is_repaired_although_its_file_has_lost_a_chunk() -> None:
+    cluster = stored(BIG)
+    node = cluster.nodes["n1"]
+    record, chunks = node.owned("k"), dict(node.drive.chunks)
+    for each in cluster.up:
+        del each.drive.chunks[min(chunks)]
+    del node.drive.chunks[max(chunks)]
+    node.damage("k")
+    cluster.scrub("n1")
+    assert not unread(cluster, "n1")
+    assert node.owned("k") == record
+    assert node.drive.chunks.keys() == chunks.keys() - {min(chunks)}
+    cluster.nodes["n2"].drive.chunks.update(chunks)
+    cluster.mend("n1")
+    assert node.drive.chunks == chunks

@@ -7,13 +7,13 @@ calls the jobs here.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import Corrupt
+from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -64,13 +64,19 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def mend(
-        self, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        record: Record,
+        *,
+        latest: bool = False,
+        lost: Set[bytes] = frozenset(),
     ) -> Deferred[None]:
         """Repair the corrupt rows of a key with `record`, which the caller has merged from enough
         other nodes.
 
-        The Deferred fails with `MissingChunks` if a chunk of the record is not on this disk.
-        Nothing has changed then.
+        The Deferred fails with `MissingChunks` if a chunk of the record is not on this disk,
+        unless it is `lost` on all members. Nothing has changed then.
         """
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
@@ -79,12 +85,18 @@ class RowRepair:
                 kept = record_rows.look(txn, table, bucket_id, key)
                 if kept.is_corrupt:
                     new = kept.record.merge(record, latest=latest)
-                    require_chunks(self.records.chunks, effects, kept.record, new)
+                    try:
+                        require_chunks(self.records.chunks, effects, kept.record, new)
+                    except MissingChunks as error:
+                        if not lost >= set(error.digests):
+                            raise
                     whole.append((table, kept, new))
             for table, kept, new in whole:
                 restore_row(txn, effects, table, bucket_id, key, kept, new)
 
         self.records.note_arrival(bucket_id, key, record)
+        if lost:
+            return self.records.submit(job, frees_space=False)
         return self.records.submit_versions((bucket_id, key), record.versions, [], job)
 
     def leave_to_clients(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
