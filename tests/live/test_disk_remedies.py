@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -62,3 +64,46 @@ async def test_a_removal_waits_for_an_unreadable_file_and_a_salvage_repairs_it(t
         status, said = await disk(cluster, "salvage", "n1", copy)
         assert (status, "Salvaged 1 chunk" in said) == (0, True), said
         assert (await cluster.ask("n1", "GET", FILE)).body == BODY
+
+
+@pytest.mark.needs("linux")
+@pytest_twisted.ensureDeferred
+async def test_a_copied_disk_works_and_a_salvage_names_the_files_lost_with_it(tmp_path: Path):
+    cluster = Cluster(tmp_path, ["n1"])
+    a, old, new = (tmp_path / name for name in ("a", "old", "new"))
+    node = cluster["n1"]
+    node.command = TWISTD
+    a.mkdir()
+    files = {f"film{number}": BODY[number:] for number in range(24)}
+
+    async def unmount(to: Path) -> None:
+        node.send(signal.SIGTERM)
+        await node.ended()
+        a.rename(to), a.mkdir()
+        node.start()
+        await cluster.ready("n1", 90)
+
+    async def find_unreadable() -> set[str]:
+        read = {k: await cluster.ask("n1", "GET", f"/v1/buckets/big/objects/{k}") for k in files}
+        return {key for key in files if read[key].body != files[key]}
+
+    async with running(cluster):
+        await cluster.ask("n1", "PUT", "/v1/buckets/big")
+        assert (await disk(cluster, "add", "n1", a, "--force", "--yes"))[0] == 0
+        await has_disks(cluster, "well", "well")
+        for key, body in files.items():
+            await cluster.ask("n1", "PUT", f"/v1/buckets/big/objects/{key}", body)
+
+        await unmount(old)
+        subprocess.run(["cp", "-a", f"{old}/.", new], check=True)
+        new.rename(a)
+        await has_disks(cluster, "well", "well")
+        assert await find_unreadable() == set()
+
+        await unmount(new)
+        status, said = await disk(cluster, "remove", "n1", a, "--accept-loss", "--force", "--yes")
+        assert status == 0, said
+        await has_disks(cluster, "well")
+        status, said = await disk(cluster, "salvage", "n1", new)
+        named = {key for key in files if f"Not salvaged: big/{key}\n" in said}
+        assert (status, named) == (1, await find_unreadable()), said

@@ -19,6 +19,7 @@ from dynamo.errors import Corrupt, MissingChunks, StorageFault
 from dynamo.features.multicore.directories import KEPT
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunk_files import content_of
 from dynamo.kernel.storage.disk.chunks import verify
 from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
@@ -44,6 +45,9 @@ class StoredFile:
     key: bytes
     fragments: list[Fragment]
     """A full copy counts as a fragment with k = 1."""
+
+    versions: tuple[Version, ...] = ()
+    """The live versions, if the row is a record."""
 
 
 @attrs.frozen
@@ -114,4 +118,4 @@ def _list_records(
             bucket_id, head = ranges.origin(row[:BASE_BYTES])
             key = head + row[BASE_BYTES:]
             copies = [Fragment(key, chunks, 1, 0) for chunks in record.chunk_lists()]
-            yield StoredFile(bucket_id, key, copies) if record.siblings() else None
+            yield StoredFile(bucket_id, key, copies, live) if (live := record.siblings()) else None

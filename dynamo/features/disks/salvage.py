@@ -4,7 +4,8 @@
 2. Each fragment goes to a holder that lacks its own, if the cluster's current record of the file
    has that content. The usual rebuild does the rest.
 
-No record is taken from the disk, so no deleted or replaced file can come back.
+No record is taken from the disk, so no deleted or replaced file can come back. Files whose
+only record is on the disk are reported by name.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.transfer import other_members
@@ -71,6 +74,16 @@ class SalvageRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The absolute path of a former disk or data directory of any node of this cluster."""
 
 
+class UnlistedFile(msgspec.Struct):
+    """A file that was not salvaged, because the cluster has no record of it."""
+
+    bucket: str
+    """The name of the bucket, or its id if the cluster does not know it."""
+
+    key: str
+    version: str
+
+
 class SalvageProgress(msgspec.Struct):
     """The results of a salvage so far."""
 
@@ -84,7 +97,10 @@ class SalvageProgress(msgspec.Struct):
     """Fragments that were taken over."""
 
     unlisted: int = 0
-    """Records and fragments that were left alone, because the cluster lists no such file."""
+    """Files in the folder of which the cluster knows nothing. They were deleted, or are lost."""
+
+    unlisted_files: list[UnlistedFile] = []
+    """Those of them that were found since the previous line."""
 
     errors: list[str] = []
     """The first reasons why something could not be salvaged."""
@@ -130,15 +146,12 @@ class DiskSalvage:
         Raises `Refused` and `BadRequest` before the first report.
         """
         self._check(asked)
-        run = _Run(self.kernel, self.moving)
+        run = _Run(self.kernel, self.moving, report)
 
         def stop(_: object) -> None:
             run.is_stopped = True
 
-        async def tick() -> None:
-            await report(run.progress)
-
-        ticks = LoopingCall(lambda: Deferred.fromCoroutine(tick()))
+        ticks = LoopingCall(lambda: Deferred.fromCoroutine(run.report_progress()))
         ticks.clock, self._is_running = self.kernel.env.reactor, True
         try:
             disks = await run.find_disks(asked.folder)
@@ -150,7 +163,7 @@ class DiskSalvage:
                 ticks.stop()
         await ticking
         run.progress.is_done = True
-        await tick()
+        await run.report_progress()
 
     def _check(self, asked: SalvageRequest) -> None:
         view = self.kernel.cluster.view
@@ -173,10 +186,18 @@ class _Run:
 
     kernel: Kernel
     moving: FragmentMoving
+    report: Callable[[SalvageProgress], Awaitable[None]]
     progress: SalvageProgress = attrs.field(factory=SalvageProgress)
     is_stopped: bool = False
     _reading: DeferredLock = attrs.field(factory=DeferredLock)
     """With this, a disk that hangs blocks only one thread."""
+
+    _reporting: DeferredLock = attrs.field(factory=DeferredLock)
+
+    async def report_progress(self) -> None:
+        async with self._reporting:
+            line, self.progress.unlisted_files = msgspec.structs.replace(self.progress), []
+            await self.report(line)
 
     async def find_disks(self, folder: str) -> list[RetiredDisk]:
         try:
@@ -230,14 +251,21 @@ class _Run:
                         await self._send_fragment(disk, file.bucket_id, fragment, holder)
 
         await results_in_batches(map(offer, filter(None, files)), FILES_AT_ONCE)
+        if len(self.progress.unlisted_files) >= BATCH:
+            await self.report_progress()
 
     async def _find_current(self, file: StoredFile) -> list[Fragment]:
         """Return the fragments that belong to an erasure-coded version which the cluster lists."""
         bucket = self.kernel.storage.buckets.by_id.get(file.bucket_id)
         read, key = self.kernel.coordinator.replicas.read, file.key.decode(errors="replace")
-        live = (await read(bucket, key, RequestOptions())).record.siblings() if bucket else ()
-        self.progress.unlisted += not live
-        contents = [version.chunks for version in live if version.coded]
+        record = (await read(bucket, key, RequestOptions())).record if bucket else EMPTY
+        is_unknown = any(v.counter > record.context.get(v.actor, 0) for v in file.versions)
+        if is_unknown and file.bucket_id not in self.kernel.storage.buckets.gone:
+            name = bucket.name if bucket else file.bucket_id.hex()
+            unlisted = UnlistedFile(name, key.partition("\0")[0], version_id_of(key))
+            self.progress.unlisted += 1
+            self.progress.unlisted_files.append(unlisted)
+        contents = [version.chunks for version in record.siblings() if version.coded]
         return [fragment for fragment in file.fragments if fragment.chunks in contents]
 
     async def _choose_holder(self, bucket_id: bytes, fragment: Fragment) -> Replica | None:

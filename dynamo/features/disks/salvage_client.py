@@ -19,6 +19,7 @@ from dynamo.text.phrases import printable, spoken_count
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
     """Have a node salvage a folder. Raises `Failure` unless all that was needed could be taken."""
     progress: dict[str, Any] = {}
+    unlisted: dict[str, dict[str, str]] = {}
 
     def read(response: HTTPResponse) -> NodeAnswer | None:
         if response.status != 200:
@@ -26,6 +27,7 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         with Bar(session.timing) as bar, suppress(OSError, HTTPException, ValueError):
             for line in response:
                 progress.update(json.loads(line))
+                unlisted.update((_name(file), file) for file in progress["unlisted_files"])
                 bar.show(_describe(progress))
         return None
 
@@ -40,18 +42,28 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         raise client.failure(refusal)
     if not progress.get("is_done"):
         raise Failure("The salvage was interrupted. Run the command again to finish it.")
-    click.echo(json.dumps(progress) if session.as_json else _describe(progress))
-    if progress["unlisted"]:
-        click.echo(
-            "The folder also has files that the cluster does not list. They were left alone, "
-            "because they may have been deleted.",
-            err=True,
-        )
+    if session.as_json:
+        click.echo(json.dumps({**progress, "unlisted_files": list(unlisted.values())}))
+    else:
+        for name in unlisted:
+            click.echo(f"Not salvaged: {printable(name)}")
+        click.echo(_describe(progress))
     for why in progress["errors"]:
         click.echo(printable(why), err=True)
     if progress["errors"]:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
+    if unlisted:
+        raise Failure(
+            f"The cluster has no record of {spoken_count(len(unlisted), 'file')} in the folder. "
+            "Such a file was either deleted or replaced, or this disk has its only copy. Restore "
+            "the files that you still need from a backup, and keep the disk until then."
+        )
     click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
+
+
+def _name(file: dict[str, str]) -> str:
+    path = f"{file['bucket']}/{file['key']}"
+    return path if file["version"] in ("", "null") else f"{path} (version {file['version']})"
 
 
 def _describe(progress: dict[str, Any]) -> str:

@@ -116,7 +116,8 @@ def salvage(session: Session, name: str, folder: str) -> None:
     """Repair damaged files from a disk or data directory that was given up.
 
     Mount it on any node, and name that node and the folder. The folder is only read. The cluster
-    takes the chunks and fragments that its files lack, so no deleted file comes back.
+    takes the chunks and fragments that its files lack, so no deleted file comes back. Files of
+    which the cluster has no record are listed, and the exit status is then 1.
     """
     run_salvage(session, _client_of(session, name), name, folder)
 

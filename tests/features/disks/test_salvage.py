@@ -6,9 +6,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.errors import MissingChunks, Refused
-from dynamo.features.disks.salvage import SalvageProgress, SalvageRequest
+from dynamo.features.disks.salvage import BATCH, SalvageProgress, SalvageRequest
 from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.features.codes.cluster import BODY, CodedCluster, content
@@ -18,6 +19,7 @@ from tests.support.cluster_node import TestNode
 
 def copy_disk(node: TestNode, folder: Path) -> None:
     """Write a node's data into a real data directory."""
+    (folder / "chunks").mkdir()
     for digest, data in node.chunks.stored.items():
         path = folder / "chunks" / digest.hex()[:2] / digest.hex()
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -41,7 +43,7 @@ def salvage(cluster: CodedCluster, folder: Path) -> SalvageProgress:
     service = cluster.nodes["n1"].features.salvage
     cluster.run(service.run(SalvageRequest("n1", str(folder)), report))
     assert reports[-1].is_done
-    return reports[-1]
+    return replace(reports[-1], unlisted_files=[f for r in reports for f in r.unlisted_files])
 
 
 @pytest.mark.parametrize("index", [0, 2])
@@ -60,7 +62,7 @@ def test_a_fragment_brings_back_a_lost_file_but_no_deleted_one(tmp_path, index) 
     with pytest.raises(MissingChunks):
         cluster.bodies("n1", "k")
     done = salvage(cluster, tmp_path)
-    assert (done.fragments, done.unlisted, done.errors) == (1, 2, [])
+    assert (done.fragments, done.unlisted, done.errors) == (1, 1, [])
     cluster.work()
     assert cluster.bodies("n1", "k") == [BODY]
     assert cluster.stored_bytes() == size, "the third fragment is rebuilt, and nothing else"
@@ -77,6 +79,21 @@ def test_a_full_copy_brings_back_a_file_that_was_coded_later(tmp_path) -> None:
     assert salvage(cluster, tmp_path).fragments == 1
     cluster.work()
     assert cluster.bodies("n1", key) == [BODY]
+
+
+def test_every_file_whose_only_record_is_on_the_disk_is_named(tmp_path) -> None:
+    cluster = CodedCluster(2, "", n=1)
+    keys = [key for n in range(200) if cluster.ranking(key := f"k{n}")[0] == "n2"]
+    assert len(keys) > BATCH
+    for key in keys:
+        cluster.put("n2", key)
+    copy_disk(cluster.nodes["n2"], tmp_path)
+    cluster.delete("n2", keys[0])
+    assert salvage(cluster, tmp_path).unlisted == 0, "a tombstone proves the delete"
+    cluster.replace_disks("n2")
+    done = salvage(cluster, tmp_path)
+    assert (done.unlisted, done.errors) == (len(keys), [])
+    assert sorted(file.key for file in done.unlisted_files) == sorted(keys)
 
 
 @pytest.fixture
