@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Literal, NamedTuple
 
 import attrs
 from msgspec.structs import replace
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, PeerBroke
 from dynamo.features.codes.messages import Answer, CodedFile, KeepFragments, KeepReply
 from dynamo.features.codes.plans import Plans
@@ -18,6 +19,8 @@ from dynamo.text.phrases import spoken_names
 
 CHUNKS_AT_ONCE = 2000
 """The files of one request have about so many chunks, if there are several."""
+
+ATTEMPTS_MAX = 1000
 
 TOO_FEW = "Too few fragments are left of a file."
 
@@ -49,6 +52,11 @@ class Asker:
     full: set[str] = attrs.field(factory=set)
     """The holders that had no room. They are asked first, lest the others fill up in vain."""
 
+    _attempts: BoundedMap[Hashable, set[str]] = attrs.field(
+        factory=lambda: BoundedMap(ATTEMPTS_MAX)
+    )
+    """For each file whose last verdict was `later`, the holders that have been asked about it."""
+
     async def ask(
         self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
     ) -> list[Verdict]:
@@ -57,16 +65,23 @@ class Asker:
         away = [self.plans.away(names) for names in holders]
         first = [(names & self.full).difference(away[at]) for at, names in enumerate(holders)]
         answers: list[dict[Answer, list[str]]] = [{} for _ in files]
+        ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
+        begun = {each: self._attempts.pop(each, set()) for each in dict.fromkeys(ids)}
 
         def is_hindered(at: int) -> bool:
             return bool(away[at] or answers[at].keys() - {"yes"})
 
         async def ask_holder(name: str, is_sparing: bool, places: list[int]) -> None:
-            some = tuple([files[at] for at in places])
+            some = tuple(
+                replace(files[at], is_new_attempt=frees and name not in begun[ids[at]])
+                for at in places
+            )
             op = KeepFragments(plan.bucket_id, plan.terms, some, frees, is_sparing)
             said, why = await self._ask_holder(name, op)
             for at, answer in zip(places, said, strict=True):
                 answers[at].setdefault(answer, []).append(why)
+                if answer != "no":
+                    begun[ids[at]].add(name)
 
         self.share = 1.0
         for turn in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
@@ -75,12 +90,16 @@ class Asker:
                 for name in () if frees and is_hindered(at) else names:
                     asked.setdefault((name, is_hindered(at)), []).append(at)
             await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
-        return [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
+        verdicts = [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
+        for each, verdict in zip(ids, verdicts, strict=True):
+            if verdict.word == "later":
+                self._attempts[each] = begun[each]
+        return verdicts
 
     async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
         """Return a holder's answers, and the reason for a `no`. It gets the lists that it needs."""
         try:
-            bare = tuple([CodedFile(file.key, file.content) for file in op.files])
+            bare = tuple([replace(file, chunks=()) for file in op.files])
             reply = await self._call(name, replace(op, files=bare))
             answers = list(reply.answers)
             if places := [at for at, answer in enumerate(answers) if answer == "list"]:

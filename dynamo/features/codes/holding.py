@@ -12,6 +12,7 @@ from math import inf
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.codes.building import Build, Builder
 from dynamo.features.codes.capacity import ConversionCapacity
@@ -31,9 +32,19 @@ from dynamo.runtime.outcomes import all_results
 SLICE_S = 1.0
 """Seconds for which one request makes a holder work."""
 
-FRESH_S, FRESH_MAX = 3600.0, 10_000
-"""Seconds after which a fragment is read again before anything is freed for it, and the number of
-fragments for which that is remembered."""
+VERIFICATIONS_MAX = 10_000
+
+ABANDONED_S = 600.0
+"""Seconds without a request after which a verification starts again, as after a paused task."""
+
+
+@attrs.define(eq=False)
+class _Verification:
+    """The progress in verifying one fragment, since the latest attempt to free data began."""
+
+    asked_at: float
+    chunks: float = 0
+    """The number of chunks that were read back. Infinite if the fragment was just written."""
 
 
 @attrs.define(eq=False)
@@ -70,17 +81,19 @@ class Holder:
     capacity: ConversionCapacity
     moving: FragmentMoving
     admission: AdmissionControl
-    _fresh: dict[bytes, tuple[float, float]] = attrs.field(factory=dict)
-    """For rows, how many of their chunks were written or read lately, and when."""
+    _verifications: BoundedMap[bytes, _Verification] = attrs.field(
+        factory=lambda: BoundedMap(VERIFICATIONS_MAX)
+    )
 
     def __attrs_post_init__(self) -> None:
-        self.moving.loss_watchers.append(self._fresh.clear)
-        self.builder.watchers.append(lambda build: self._note_fresh(build.row, inf))
+        self.moving.loss_watchers.append(self._verifications.clear)
+        self.builder.watchers.append(self._note_built)
 
     async def keep(self, op: KeepFragments) -> KeepReply:
         """Work on the fragments that are missing for a moment, and say which ones are there."""
         plan, records = self._require_terms(op), self.plans.records
         questions = [self._question(plan, file) for file in op.files]
+        verifications = {each: self._find_verification(each) for each in questions if op.frees}
         await records.preloader.call(partial(self._look, op, questions))
         until = self.builder.readers.clock.seconds() + SLICE_S
         missing = [each for each in questions if not each.is_stored]
@@ -89,8 +102,8 @@ class Holder:
         missing = [each for each in missing if each.answer != "waits"]
         await self._admit(plan, op, missing)
         await self._build(plan, [each for each in missing if each.answer != "no"])
-        for each in questions if op.frees else ():
-            await self._read_back(each, until)
+        for each, verified in verifications.items():
+            await self._read_back(each, verified, until)
         await self._confirm(op, [each for each in questions if each.is_stored])
         why = next((each.why for each in questions if each.answer == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
@@ -181,27 +194,30 @@ class Holder:
             if await reader.has_spare(file.chunks[0]):
                 question.answer = "waits"
 
-    async def _read_back(self, question: _Question, until: float) -> None:
-        """Read the chunks of an old fragment until this time. Only the last read allows a yes."""
-        view, clock, row = self.plans.view, self.builder.readers.clock, question.row
-        while question.answer != "no":
-            done, at = self._fresh.get(row, (0, -inf))
-            done = done if clock.seconds() < at + FRESH_S else 0
-            if done >= len(question.chunks):
-                return
+    def _find_verification(self, question: _Question) -> _Verification:
+        """Return the verification that a request continues, or a new one."""
+        now, found = self.builder.readers.clock.seconds(), self._verifications.get(question.row)
+        if found is None or question.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
+            found = _Verification(now)
+        self._verifications[question.row], found.asked_at = found, now
+        return found
+
+    def _note_built(self, build: Build) -> None:
+        if build.row in self._verifications:
+            self._verifications[build.row].chunks = inf
+
+    async def _read_back(self, question: _Question, verified: _Verification, until: float) -> None:
+        """Read the chunks of a stored fragment until this time. Only the last read allows a yes."""
+        view, clock = self.plans.view, self.builder.readers.clock
+        while question.answer != "no" and (done := verified.chunks) < len(question.chunks):
             if clock.seconds() >= until:
                 question.is_stored = False
                 return
             try:
                 await view.replica(view.name).read_chunk(question.chunks[int(done)])
-                self._note_fresh(row, done + 1)
+                verified.chunks = max(verified.chunks, done + 1)
             except DynamoError as error:
                 question.answer, question.why = "no", str(error)
-
-    def _note_fresh(self, row: bytes, done: float) -> None:
-        if self._fresh.pop(row, None) is None and len(self._fresh) >= FRESH_MAX:
-            del self._fresh[next(iter(self._fresh))]
-        self._fresh[row] = done, self.builder.readers.clock.seconds()
 
     async def _build(self, plan: CodePlan, questions: list[_Question]) -> None:
         clock = self.builder.readers.clock
@@ -245,7 +261,7 @@ class Holder:
         self._require_terms(op)
         for each, is_there in zip(questions, are_there, strict=True):
             if each.answer == "no":
-                self._fresh.pop(each.row, None)
+                self._verifications.pop(each.row, None)
                 self.moving.look_at(op.bucket_id, each.row)
             elif is_there:
                 each.answer = "yes"

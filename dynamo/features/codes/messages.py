@@ -43,6 +43,9 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
     chunks: tuple[bytes, ...] = ()
     """In a request they are left out, unless the holder has asked for them."""
 
+    is_new_attempt: bool = False
+    """True in the first request of an attempt to free data. Earlier verifications do not count."""
+
 
 class KeepReply(PeerReply, frozen=True, tag=100):
     """The reply to `KeepFragments`."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import combinations
 
 import pytest
+from twisted.internet.task import deferLater
 
 from dynamo.errors import MissingChunks
 from dynamo.features.codes import building, finding, holding, walking
@@ -184,6 +186,7 @@ def test_two_empty_disks_get_their_fragments_back() -> None:
     cluster.replace_disks(*emptied)
     for name in emptied:
         cluster.wait(cluster.nodes[name].node_state.end_refill())
+    cluster.compare_all()
     assert ("fragments_missing", "bad") in problems(cluster)
     cluster.work()
     assert (cluster.placed(), cluster.stored_bytes()) == (before, STORED)
@@ -321,10 +324,9 @@ def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
     assert len(cluster.fragments("n2")) == 8
 
 
-def test_nothing_is_freed_for_an_old_fragment_that_has_rotted() -> None:
+def test_nothing_is_freed_for_a_fragment_that_has_rotted() -> None:
     cluster = CodedCluster()
     cluster.store()
-    cluster.pass_time(holding.FRESH_S)
     name = cluster.holders()[5]
     whole = dict(cluster.nodes[name].drive.chunks)
     cluster.nodes[name].rot(cluster.fragments(name)[0].own_chunks[-1])
@@ -334,6 +336,28 @@ def test_nothing_is_freed_for_an_old_fragment_that_has_rotted() -> None:
     cluster.work()
     cluster.work()
     assert (cluster.marks(), cluster.nodes[name].drive.chunks) == ([True] * 3, whole)
+
+
+def test_each_owner_has_the_fragments_verified_before_it_frees_its_replica() -> None:
+    cluster = CodedCluster()
+    cluster.put("n1", "k", BODY)
+    cluster.work("coding", at=cluster.ranking("k")[:2])
+    for name in cluster.ranking("k")[3:]:
+        cluster.nodes[name].rot(cluster.fragments(name)[0].own_chunks[0])
+    cluster.work("coding")
+    assert sorted(cluster.marks()) == [False, True, True]
+    assert cluster.bodies("n1", "k") == [BODY]
+
+
+def test_a_verification_that_takes_several_requests_ends(monkeypatch) -> None:
+    cluster = CodedCluster()
+    cluster.put("n1", "k", BODY)
+    cluster.work("coding", at=cluster.ranking("k")[:1])
+    for number, node in enumerate(cluster.up):
+        slow = partial(deferLater, cluster.clock, 0.25 * number, node.local.read_chunk)
+        monkeypatch.setattr(node.local, "read_chunk", slow)
+    cluster.work("coding")
+    assert cluster.marks() == [True] * 3
 
 
 def test_builds_are_no_uploads_of_clients() -> None:
