@@ -18,6 +18,8 @@ def take_inventory(cluster):
     """Run a pass of the inventory on each node of a `TestCluster`."""
     for _ in range(2):  # A pass may tell other nodes of their damage.
         for node in cluster.up:
+            while not node.records.merkle_index.is_complete:
+                cluster.run(node.census.step())
             node.background.inventory.hurry()
             while cluster.run(node.background.inventory.step()):
                 pass

@@ -18,6 +18,7 @@ from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.redundancy.comparison import ReplicaComparison
 from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.settings import Settings
 
@@ -50,7 +51,11 @@ class Kernel:
             settings, env, storage, cluster, replica, self.coordinator.buckets
         )
         self.redundancy = Redundancy(
-            cluster.view, self.background.inventory, replica.read_dependencies, storage.disk.health
+            cluster.view,
+            self.background.inventory,
+            replica.read_dependencies,
+            storage.disk.health,
+            ReplicaComparison(self.background.anti_entropy),
         )
         replica.local.handlers.update(self.redundancy.handlers())
 

@@ -311,14 +311,23 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         if self._is_stored:
             is_delete = self._merge.record.is_tombstone()
             stored = replication.records.store_hint(owner, *self._record_id, is_delete=is_delete)
-            stored.addErrback(_not_hinted, owner)
+            stored.addErrback(self._not_hinted, owner)
         elif not self.acks:
             self._unhinted.append(owner)
         elif owner not in self.acks:
             replication.in_flight.enter(self._since)
             asked = Deferred.fromCoroutine(self._ask_for_hint(owner))
-            asked.addErrback(_not_hinted, owner)
+            asked.addErrback(self._not_hinted, owner)
             asked.addBoth(lambda _: replication.in_flight.leave(self._since))
+
+    def _not_hinted(self, failure: Failure, owner: str) -> None:
+        self._replication.records.hints.unstored += 1
+        log.error(
+            "{owner} missed a write, and no node could store a hint for it: {why}. Anti-entropy "
+            "will copy the write to {owner} later.",
+            owner=owner,
+            why=failure.getErrorMessage(),
+        )
 
     async def _ask_for_hint(self, owner: str) -> None:
         """Ask the nodes that acknowledged, one after the other, until one keeps the hint."""
@@ -342,6 +351,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         for name in dict.fromkeys(names):
             for owner in dict.fromkeys(owners):
                 if owner != name:
+                    self._replication.records.hints.unstored += 1
                     merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
                     tell_until_heard(view.replica(name), merge, clock)
 
@@ -371,12 +381,3 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 def _covers(context: Context, other: Context) -> bool:
     """Return True if a context has everything that the other one has."""
     return all(context.get(actor, 0) >= n for actor, n in other.items())
-
-
-def _not_hinted(failure: Failure, owner: str) -> None:
-    log.error(
-        "{owner} missed a write, and no node could store a hint for it: {why}. Anti-entropy will "
-        "copy the write to {owner} later.",
-        owner=owner,
-        why=failure.getErrorMessage(),
-    )

@@ -5,5 +5,6 @@ reachability  which members are down, and whether the others can form the defaul
 holdings      reads which replicas and fragments this disk stores
 locator       asks the members for their holdings of some files
 inventory     the task that finds the files which are not stored as planned
+comparison    finds the writes that this member has missed, even if no hint is left
 service       this member's report, and the survey of all members
 """

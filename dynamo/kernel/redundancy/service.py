@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.redundancy.comparison import ReplicaComparison
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
 from dynamo.kernel.redundancy.locator import list_members
 from dynamo.kernel.redundancy.reachability import assess_reachability
@@ -23,6 +24,7 @@ from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
+from dynamo.runtime.outcomes import all_results
 
 ANSWER_S = 2.5
 """Seconds that a member has for its report."""
@@ -39,6 +41,7 @@ class Redundancy:
     inventory: Inventory
     dependencies: ReadDependencies
     disk: DiskHealth
+    comparison: ReplicaComparison
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -54,14 +57,30 @@ class Redundancy:
         """Ask all running members for their reports. This takes at most twice `ANSWER_S`."""
         reports = await self._ask(list_members(self.view), ReadRedundancy())
         boots = {name: report.boot for name, report in reports.items()}
-        digest = _digest(boots)
-        reports = {
-            name: replace(report, inspected=boots) if report.inspected_digest == digest else report
+        reports = _expand_inspected(reports, boots)
+        epoch, first = self._epoch(reports), self.assess(reports)
+        due = {name for name, report in reports.items() if report.compared != epoch}
+        peers = tuple(sorted(name for name, report in reports.items() if not report.incomplete))
+        groups = ((True, first.outdated), (False, sorted(due.difference(first.outdated))))
+        for again in await all_results(
+            self._ask(names, ReadRedundancy(is_outdated, epoch, peers))
+            for is_outdated, names in groups
+            if names
+        ):
+            reports |= _expand_inspected(again, boots)
+        everything = dict.fromkeys(first.copy_counts, tuple(range(self.view.ring.partitions)))
+        for name, report in reports.items():
+            if report.compared != epoch:
+                reports[name] = replace(report, behind={}, uncompared=everything)
+        return self.assess(reports)
+
+    def _epoch(self, reports: dict[str, MemberReport]) -> bytes:
+        """Return a value that changes whenever a hint may have been lost, or the owners change."""
+        members = {
+            name: (report.boot, report.ring, report.unstored_hints, bool(report.incomplete))
             for name, report in reports.items()
         }
-        if outdated := self.assess(reports).outdated:
-            reports |= await self._ask(outdated, ReadRedundancy(is_outdated=True))
-        return self.assess(reports)
+        return _digest([members, sorted(self._records.buckets.copy_counts(self.view.ring.copies))])
 
     def assess(self, reports: dict[str, MemberReport]) -> Survey:
         """Return the survey of these reports, with the present ring and liveness."""
@@ -91,6 +110,9 @@ class Redundancy:
         view, inventory, records = self.view, self.inventory, self._records
         if not view.joined:
             return MemberReport(self.locator.boot, "", "has not joined the cluster yet")
+        comparison = self.comparison
+        if op.epoch:
+            await comparison.advance(op.epoch, frozenset(op.peers))
         await inventory.refresh(op.is_outdated)
         targets = dict.fromkeys(filter(view.is_healthy, sorted(records.hints.counts)))
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
@@ -110,6 +132,10 @@ class Redundancy:
             inspected_digest=_digest(inspected),
             findings=tuple(last.findings),
             lost=tuple(last.lost.values()),
+            unstored_hints=records.hints.unstored,
+            compared=comparison.epoch if op.epoch else comparison.finished_epoch,
+            behind=comparison.behind,
+            uncompared=comparison.uncompared,
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
@@ -145,5 +171,15 @@ class Redundancy:
         return bool(sources) and not known.node_state.has_all_data
 
 
-def _digest(boots: dict[str, str]) -> bytes:
-    return blake2b(json.dumps(boots, sort_keys=True).encode(), digest_size=16).digest()
+def _expand_inspected(
+    reports: dict[str, MemberReport], boots: dict[str, str]
+) -> dict[str, MemberReport]:
+    digest = _digest(boots)
+    return {
+        name: replace(report, inspected=boots) if report.inspected_digest == digest else report
+        for name, report in reports.items()
+    }
+
+
+def _digest(value: object) -> bytes:
+    return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=16).digest()

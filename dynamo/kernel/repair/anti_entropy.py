@@ -27,6 +27,7 @@ from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import NewOwners
+from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_results
@@ -144,6 +145,17 @@ class AntiEntropy(Task):
         known = self._rounds.get(peer)
         if known is not None:
             known.due, known.held_until = min(known.due, self.clock.seconds()), 0.0
+
+    def request_repair(self, pair: Pair) -> bool:
+        """Repair a partition before its next round. Return False if that has to wait."""
+        partition, peer, copies = pair
+        view = self.context.view
+        if any(map(view.is_healthy, view.hint_holders())) or len(self._found) >= DIVERGENCES_MAX:
+            return False
+        if all((each.partition, each.peer, each.copies) != pair for each in self._found):
+            self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
+            self.wake()
+        return True
 
     def _copies_changed(self, bucket_id: bytes) -> None:
         """Bring the files of a bucket to its new owners, without waiting for the next round."""

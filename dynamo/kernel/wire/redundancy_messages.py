@@ -125,6 +125,18 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     inspected_digest: bytes = b""
     """Replaces `inspected` unless the request `is_outdated`, so that a survey stays linear."""
 
+    unstored_hints: int = 0
+    """The number of hints that this process has failed to store anywhere."""
+
+    compared: bytes = b""
+    """The epoch of `behind` and `uncompared`."""
+
+    behind: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
+    """For each replication factor, the partitions in which it lacks another owner's write."""
+
+    uncompared: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
+    """The same for the partitions whose comparison has no result yet."""
+
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Ask for the peer's report."""
@@ -134,6 +146,10 @@ class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
 
     is_outdated: bool = False
     """True if its inventory has not met exactly the members that run now."""
+
+    epoch: bytes = b""
+    peers: tuple[str, ...] = ()
+    """With an epoch, it first compares its replicas with these (`redundancy.comparison`)."""
 
 
 MESSAGES = (InspectFiles, ReadRedundancy, HoldingsReply, MemberReport)

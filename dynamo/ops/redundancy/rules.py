@@ -75,6 +75,8 @@ def _gaps(survey: Survey, with_loss: Container[str] = ()) -> Iterator[str]:
     reports = survey.reports.items()
     filling = [name for name, report in reports if report.incomplete]
     filling += [name for name, is_filled in survey.older.items() if not is_filled]
+    hinted = {name for _, report in reports for name in report.hints}
+    filling += [name for name, report in reports if report.behind and name not in hinted]
     yield from _sentence("Replicas have yet to be copied to", filling)
     yield from _sentence("A disk is failing on", (n for n, report in reports if report.is_failing))
     if buckets := _affected_buckets(survey, with_loss, is_coded=False):
@@ -107,7 +109,8 @@ def _doubts(survey: Survey) -> Iterator[str]:
         yield "This node does not know the ring yet."
     for name, why in list(survey.unverified.items())[:EXAMPLES_MAX]:
         yield f"{spoken_member(name)} {why}."
-    checking = (name for name in survey.outdated if name not in survey.unverified)
+    comparing = (name for name, report in survey.reports.items() if report.uncompared)
+    checking = {*survey.outdated, *comparing} - survey.unverified.keys()
     yield from _sentence("The inventory of replicas and fragments has not finished on", checking)
 
 

@@ -34,6 +34,7 @@ def test_a_second_disk_is_not_given_up_before_the_first_is_rebuilt():
     assert survey(cluster).describe_loss(["n3"]) == ""
     cluster.replace_disks("n2")
     cluster.wait(cluster.nodes["n2"].node_state.end_refill())
+    cluster.compare_all()
     assert survey(cluster).grade.state == "unknown"
     assert "may be lost" in survey(cluster).describe_loss(["n3"])
     cluster.pass_time(600)

@@ -56,6 +56,11 @@ def count_outages(ring: Ring, down: frozenset[str], read_quorum: int) -> tuple[i
     return len(affected) - unavailable, unavailable
 
 
+def _flatten(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
+    """Return each member, replication factor and partition."""
+    return {(n, copies, at) for n in gaps for copies, some in gaps[n].items() for at in some}
+
+
 @attrs.frozen(slots=False, kw_only=True)
 class Survey:
     """The reports of all members at one moment."""
@@ -156,6 +161,7 @@ class Survey:
         """True if no member has anything to report, so that one partition stands for all."""
         reports = self.reports.values()
         has_gaps = any(r.is_failing or r.incomplete or r.hints or r.findings for r in reports)
+        has_gaps = has_gaps or bool(self._behind or self._uncompared)
         return not (has_gaps or self.down or self.older or self.unverified or self.outdated)
 
     @cached_property
@@ -177,8 +183,15 @@ class Survey:
 
     @cached_property
     def _incomplete(self) -> set[tuple[str, int, int]]:
-        gaps = ((n, *each) for n, r in self.reports.items() for each in r.incomplete.items())
-        return {(name, copies, at) for name, copies, partitions in gaps for at in partitions}
+        return _flatten({name: report.incomplete for name, report in self.reports.items()})
+
+    @cached_property
+    def _behind(self) -> set[tuple[str, int, int]]:
+        return _flatten({name: report.behind for name, report in self.reports.items()})
+
+    @cached_property
+    def _uncompared(self) -> set[tuple[str, int, int]]:
+        return _flatten({name: report.uncompared for name, report in self.reports.items()})
 
     @cached_property
     def _hinted(self) -> set[tuple[str, int | None]]:
@@ -199,14 +212,17 @@ class Survey:
         up = set(owners) - self.down
         filled = up - self._filling(up, copies, at)
         whole = {n for n in filled - self._failing if self._hinted.isdisjoint(((n, at), (n, None)))}
-        lower = len(whole & self._verified) - 1
+        verified = whole & self._verified
+        whole = {n for n in whole if (n, copies, at) not in self._behind}
+        compared = {n for n in whole & verified if (n, copies, at) not in self._uncompared}
+        lower = max(len(compared), bool(verified)) - 1  # A missed write is on some other owner.
         if _lacks_quorum(owners, self.down, self.read_quorum) or (
             len(up) < len(owners) and not filled
         ):
             return Grade("unavailable", lower)
         if len(whole) < len(owners):  # Owners that lack different keys still have all together.
             return Grade("degraded", lower)
-        return Grade("healthy" if whole <= self._verified else "unknown", lower)
+        return Grade("healthy" if whole == compared else "unknown", lower)
 
     def _grade_fragments(self, scheme: Scheme, at: int) -> Grade:
         up = set(scheme.holders(at)) - self.down

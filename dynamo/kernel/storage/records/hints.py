@@ -47,6 +47,8 @@ class HintStore:
     def __init__(self, view: View) -> None:
         self.counts: dict[str, int] = {}
         """The number of hints for each target. Targets without hints are left out."""
+        self.unstored = 0
+        """The number of hints that this process needed as a coordinator, and no node stored."""
         for key, name in view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX)):
             target = key[len(TARGET_PREFIX) :]
             there = _stored_count(view, target)

@@ -1,0 +1,174 @@
+"""Verifies that this member has the writes that the other owners of its partitions have.
+
+A missed write normally leaves a hint. But a coordinator can crash before it stores one, a full disk
+can refuse it, and its holder can be lost. Each such event begins a new *epoch*, in which the Merkle
+trees are compared once. The comparison only reads, and runs only when a survey asks for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+
+from dynamo.errors import Corrupt, DynamoError
+from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
+from dynamo.kernel.repair.partition_sync import PartitionSync
+from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.wire.peer_messages import Inspect, TreeRoots
+from dynamo.runtime.outcomes import results_in_batches
+
+SLICE_S = 1.0
+"""Seconds of work for one survey. The next survey continues it."""
+
+RETRY_S = 0.2
+AT_ONCE = 8
+
+Partitions = dict[int, tuple[int, ...]]
+"""Partitions by replication factor."""
+
+
+@attrs.define(eq=False)
+class PartitionCheck(PartitionSync):
+    """A search for writes that only `peer` has. It stays at the first one until that arrives."""
+
+    missed: Record | None = None
+    """The peer's record of the current key, as first seen. Later writes need not have arrived."""
+
+    is_repair_requested: bool = False
+
+    async def step(self, now: float) -> bool:
+        """Check the next key. Return True if this member has all writes of the partition."""
+        if self._leaves is None:
+            self._leaves = await self._descend()
+        elif not self._keys:
+            self._keys.extend(await self._list())
+        else:
+            self.missed = await self._find_missed(self._keys[0])
+            if self.missed is None:
+                self._keys.popleft()
+        return not self._keys and not self._leaves
+
+    async def _find_missed(self, record_id: RecordId) -> Record | None:
+        records = self.context.records
+        try:
+            theirs = (await self.context.ask(self.peer, Inspect(*record_id))).owned
+            await records.load([record_id])
+            mine = records.read_owned_and_held(*record_id, whole=False)[0]
+        except Corrupt:
+            return None  # The inventory reports it.
+        bucket = records.buckets.by_id.get(record_id[0])
+        if bucket is None or not (mine.siblings() or theirs.siblings()):
+            return None  # Owners purge a tombstone at different moments.
+        first, latest = self.missed or theirs, bucket.properties.conflicts == "latest"
+        return None if any(mine.covers(each, latest=latest) for each in (first, theirs)) else first
+
+
+@attrs.define(eq=False)
+class ReplicaComparison:
+    """This member's comparison in the latest epoch that a survey has named."""
+
+    anti_entropy: AntiEntropy
+    epoch: bytes = b""
+    _open: dict[Pair, PartitionCheck | None] = attrs.field(factory=dict)
+    """The pairs that are not verified yet. Those whose roots differ have a check."""
+
+    _working: DeferredLock = attrs.field(factory=DeferredLock)
+
+    @property
+    def finished_epoch(self) -> bytes:
+        """The epoch in which all partitions were verified, or b"" while any is left."""
+        return b"" if self._open else self.epoch
+
+    @property
+    def behind(self) -> Partitions:
+        """The partitions in which this member lacks a write."""
+        return _group(pair for pair, check in self._open.items() if check and check.missed)
+
+    @property
+    def uncompared(self) -> Partitions:
+        """The partitions without a result, except those that this member is still recovering."""
+        is_recovering = self.anti_entropy.context.trees.read_dependencies.is_pair_recovering
+        undecided = (pair for pair, check in self._open.items() if not (check and check.missed))
+        return _group(pair for pair in undecided if not is_recovering(pair))
+
+    async def advance(self, epoch: bytes, peers: Collection[str]) -> None:
+        """Compare with these members for up to `SLICE_S`."""
+        context, clock = self.anti_entropy.context, self.anti_entropy.clock
+        if epoch != self.epoch:
+            counts, partitions = context.copy_counts(), range(context.view.ring.partitions)
+            pairs = (pair for at in partitions for pair in context.pairs_of(at, counts))
+            self._open = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
+            self.epoch, self._working = epoch, DeferredLock()
+        work = Poll[str, None](clock)
+        work.ask("", Deferred.fromCoroutine(self._work(epoch, clock.seconds() + SLICE_S)))
+        await work.wait(SLICE_S)
+        for error in work.errors.values():
+            raise error
+
+    def _may_work(self, epoch: bytes, until: float) -> bool:
+        return epoch == self.epoch and self.anti_entropy.clock.seconds() < until
+
+    async def _work(self, epoch: bytes, until: float) -> None:
+        async with self._working:
+            while self._may_work(epoch, until):
+                await results_in_batches(self._compare_roots(epoch, b) for b in self._batches())
+                # Checks that only wait for a repair must not use up the time of the others.
+                checks = sorted(filter(None, self._open.values()), key=lambda c: bool(c.missed))
+                await results_in_batches((self._check(c, epoch, until) for c in checks), AT_ONCE)
+                if not self.uncompared:
+                    return
+                await deferLater(self.anti_entropy.clock, RETRY_S)  # type: ignore[arg-type]
+
+    def _batches(self) -> list[list[Pair]]:
+        """Return the open pairs in batches that have the same peer and replication factor."""
+        dependencies = self.anti_entropy.context.trees.read_dependencies
+        groups: dict[tuple[str, int], list[Pair]] = {}
+        for pair in self._open:
+            if not dependencies.is_pair_recovering(pair):
+                groups.setdefault(pair[1:], []).append(pair)
+        return [g[at : at + BATCH] for g in groups.values() for at in range(0, len(g), BATCH)]
+
+    async def _compare_roots(self, epoch: bytes, pairs: list[Pair]) -> None:
+        context, (_, peer, copies) = self.anti_entropy.context, pairs[0]
+        view, partitions = context.view, tuple(pair[0] for pair in pairs)
+        # Without roots in the request, the peer does not record this as a round of anti-entropy.
+        blank = (b"",) * len(pairs)
+        op = TreeRoots(view.name, view.ring.partitions, copies, partitions, blank, refills=True)
+        try:
+            roots = (await context.ask_roots(peer, op)).roots
+        except DynamoError:
+            return
+        for pair, theirs in zip(pairs, roots, strict=True):
+            mine = context.records.merkle_index.root(copies, pair[0])
+            if epoch != self.epoch or pair not in self._open or not (mine and theirs):
+                continue
+            if mine == theirs:
+                del self._open[pair]
+            elif self._open[pair] is None:
+                pace = self.anti_entropy
+                self._open[pair] = PartitionCheck(context, peer, copies, pair[0], pace=pace)
+
+    async def _check(self, check: PartitionCheck, epoch: bytes, until: float) -> None:
+        pair, is_complete = (check.partition, check.peer, check.copies), False
+        with suppress(DynamoError):
+            while not is_complete and self._may_work(epoch, until):
+                is_complete = await check.step(self.anti_entropy.clock.seconds())
+                if check.missed:
+                    break
+        if is_complete and self._open.get(pair) is check:
+            del self._open[pair]
+        elif check.missed and not check.is_repair_requested:
+            check.is_repair_requested = self.anti_entropy.request_repair(pair)
+
+
+def _group(pairs: Iterable[Pair]) -> Partitions:
+    found: dict[int, set[int]] = {}
+    for partition, _, copies in pairs:
+        found.setdefault(copies, set()).add(partition)
+    return {copies: tuple(sorted(partitions)) for copies, partitions in found.items()}

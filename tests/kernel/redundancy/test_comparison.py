@@ -1,0 +1,83 @@
+"""A missed write is reported even if no hint of it is left."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+from twisted.internet.defer import fail
+from twisted.internet.task import deferLater
+
+from dynamo.errors import StorageFull
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.redundancy_messages import ReadRedundancy
+from dynamo.ops.redundancy.rules import is_settled, list_reasons
+from tests.kernel.redundancy.test_inventory import checked, stored
+from tests.support.surveys import survey
+
+
+def test_a_write_whose_hint_was_lost_with_a_disk_is_degraded_until_it_is_repaired():
+    cluster = stored(4, "")
+    first, _, missing, fallback = cluster.ranking("new")
+    cluster.put_without(missing, first, "new")
+    cluster.heal()
+    assert cluster.hints() == {fallback: {missing: 1}}
+    cluster.wipe(fallback).view.layout = cluster.nodes[first].view.layout
+    partition = cluster.ring.partition(cluster.nodes[first].buckets.get("b").bucket_id, b"new")
+    assert checked(cluster).partitions[partition] == ("degraded", 1)
+    for _ in range(3):
+        cluster.run(cluster.nodes[missing].repair.step())
+        cluster.pass_time(1)
+    assert survey(cluster).partitions[partition] == ("healthy", 2)
+
+
+@pytest.mark.parametrize("key", ["k", "new"])
+def test_a_write_whose_hint_was_refused_is_degraded(key):
+    cluster = stored(code="")
+    cluster.cut("n3", known=False)
+
+    def refuse(*_, **__):
+        return fail(StorageFull("The disk is full."))
+
+    with patch.multiple(RecordStore, store_hint=refuse, store_for_other=refuse):
+        cluster.put("n1", key)
+        cluster.pass_time(2)
+    cluster.heal()
+    found = survey(cluster)
+    assert (cluster.hints(), found.grade, is_settled(found)) == ({}, ("degraded", 1), False)
+    assert list_reasons(found) == ["Replicas have yet to be copied to n3."]
+    cluster.compare_all()
+    assert survey(cluster).grade == ("healthy", 2)
+
+
+def test_replicas_that_cannot_be_compared_are_unknown():
+    cluster = stored(code="")
+    cluster.restart("n1")
+    cluster.link("n2", "n3").down = True
+    assert checked(cluster).grade == ("unknown", 1)
+    cluster.heal()
+    assert survey(cluster).grade == ("healthy", 2)
+
+
+def test_a_slow_replica_of_a_constantly_written_key_becomes_healthy():
+    cluster = stored(code="")
+    cluster.restart("n2")
+    cluster.link("n1", "n3").delay = 0.1
+
+    async def write():
+        for _ in range(100):
+            await cluster.put_later("n1", "hot")
+            await deferLater(cluster.clock, 0.02)
+
+    writing = cluster.begin(write())
+    checked(cluster)
+    cluster.pass_time(0.2)
+    assert (survey(cluster, "n2").grade, writing.called) == (("healthy", 2), False)
+
+
+def test_a_survey_of_a_verified_cluster_costs_one_request_for_each_member():
+    cluster = stored(code="")
+    cluster.store("new")
+    cluster.sent.clear()
+    assert survey(cluster, "n2").grade.state == "healthy"
+    assert [type(op) for _, _, op in cluster.sent] == [ReadRedundancy] * 2
