@@ -55,7 +55,7 @@ class Kernel:
             self.background.inventory,
             replica.read_dependencies,
             storage.disk.health,
-            ReplicaComparison(self.background.anti_entropy),
+            ReplicaComparison(self.background.anti_entropy, storage.disk.health),
         )
         replica.local.handlers.update(self.redundancy.handlers())
 

@@ -20,6 +20,7 @@ from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.wire.peer_messages import Inspect, TreeRoots
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -74,11 +75,21 @@ class ReplicaComparison:
     """This member's comparison in the latest epoch that a survey has named."""
 
     anti_entropy: AntiEntropy
+    disk: DiskHealth
     epoch: bytes = b""
     _open: dict[Pair, PartitionCheck | None] = attrs.field(factory=dict)
     """The pairs that are not verified yet. Those whose roots differ have a check."""
 
     _working: DeferredLock = attrs.field(factory=DeferredLock)
+    _faults_at_start: dict[str, int] = attrs.field(factory=dict)
+    """For each peer of this epoch, the number of this disk's faults when the epoch began."""
+
+    _faults_verified: dict[str, int | None] = attrs.field(factory=dict)
+    """The same for its last complete comparison. None if it had a write that is missing here."""
+
+    def may_lack_writes_of(self, peer: str) -> bool:
+        """Return True if a write was missed or refused since the last comparison with a peer."""
+        return self._faults_verified.get(peer, 0) != sum(self.disk.faults.values())
 
     @property
     def finished_epoch(self) -> bytes:
@@ -101,6 +112,8 @@ class ReplicaComparison:
         """Compare with these members for up to `SLICE_S`."""
         context, clock = self.anti_entropy.context, self.anti_entropy.clock
         if epoch != self.epoch:
+            self._remember_results()
+            self._faults_at_start = dict.fromkeys(peers, sum(self.disk.faults.values()))
             counts, partitions = context.copy_counts(), range(context.view.ring.partitions)
             pairs = (pair for at in partitions for pair in context.pairs_of(at, counts))
             self._open = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
@@ -110,6 +123,14 @@ class ReplicaComparison:
         await work.wait(SLICE_S)
         for error in work.errors.values():
             raise error
+
+    def _remember_results(self) -> None:
+        """Keep the outcome for each peer, which may be down in the next epoch."""
+        for peer in self._faults_at_start.keys() - {pair[1] for pair in self._open}:
+            self._faults_verified[peer] = self._faults_at_start[peer]
+        for check in filter(None, self._open.values()):
+            if check.missed:
+                self._faults_verified[check.peer] = None
 
     def _may_work(self, epoch: bytes, until: float) -> bool:
         return epoch == self.epoch and self.anti_entropy.clock.seconds() < until

@@ -127,7 +127,7 @@ class Redundancy:
             is_failing=bool(self.disk.failing),
             incomplete=self._list_incomplete(),
             hints=hints,
-            awaits=tuple(filter(self._may_hold_hints, list_members(view))),
+            awaits=tuple(filter(self._may_have_missed_writes, list_members(view))),
             inspected=inspected if op.is_outdated else {},
             inspected_digest=_digest(inspected),
             findings=tuple(last.findings),
@@ -146,10 +146,12 @@ class Redundancy:
                 found[target] = tuple(sorted(partitions)) if len(rows) < HINTS_READ else ()
         return found
 
-    def _may_hold_hints(self, name: str) -> bool:
-        """Return True for a member that is down, unless it last had no hints for this one."""
+    def _may_have_missed_writes(self, name: str) -> bool:
+        """Return True for a member that is down, and may have writes that this one lacks."""
         if self.view.is_healthy(name):
             return False
+        if self.comparison.may_lack_writes_of(name):
+            return True
         peer = self.view.peers.by_name.get(name)
         return peer is None or peer.info is None or bool(peer.info.hints.get(self.view.name))
 

@@ -115,7 +115,7 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """For each running member, the partitions with hints for it. Empty stands for all."""
 
     awaits: tuple[str, ...] = ()
-    """The members that are down, and may hold hints for it."""
+    """The members that are down, and may have writes that it lacks."""
 
     inspected: dict[str, str] = msgspec.field(default_factory=dict)
     """The `boot` of each member that answered throughout its inventory. Empty if that is stale."""

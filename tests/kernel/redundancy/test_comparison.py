@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -31,8 +32,8 @@ def test_a_write_whose_hint_was_lost_with_a_disk_is_degraded_until_it_is_repaire
     assert survey(cluster).partitions[partition] == ("healthy", 2)
 
 
-@pytest.mark.parametrize("key", ["k", "new"])
-def test_a_write_whose_hint_was_refused_is_degraded(key):
+def with_refused_hint(key):
+    """Return a cluster in which n3 has missed a write."""
     cluster = stored(code="")
     cluster.cut("n3", known=False)
 
@@ -43,6 +44,12 @@ def test_a_write_whose_hint_was_refused_is_degraded(key):
         cluster.put("n1", key)
         cluster.pass_time(2)
     cluster.heal()
+    return cluster
+
+
+@pytest.mark.parametrize("key", ["k", "new"])
+def test_a_write_whose_hint_was_refused_is_degraded(key):
+    cluster = with_refused_hint(key)
     found = survey(cluster)
     assert (cluster.hints(), found.grade, is_settled(found)) == ({}, ("degraded", 1), False)
     assert list_reasons(found) == ["Replicas have yet to be copied to n3."]
@@ -81,3 +88,21 @@ def test_a_survey_of_a_verified_cluster_costs_one_request_for_each_member():
     cluster.sent.clear()
     assert survey(cluster, "n2").grade.state == "healthy"
     assert [type(op) for _, _, op in cluster.sent] == [ReadRedundancy] * 2
+
+
+@pytest.mark.parametrize("sign", ["none", "compared", "full", "repaired"])
+def test_the_guard_remembers_that_the_last_owner_has_missed_writes(sign):
+    cluster = stored(code="") if sign == "none" else with_refused_hint("new")
+    node = cluster.nodes["n3"]
+    if sign in ("full", "repaired"):
+        node.kernel.storage.disk.health.note("chunks", StorageFull("The disk is full."))
+    if sign == "repaired":
+        cluster.compare_all()
+    if sign != "full":
+        survey(cluster)
+    cluster.cut("n1"), cluster.cut("n2")
+    no_hints = SimpleNamespace(info=SimpleNamespace(hints={}))
+    with patch.dict(node.view.peers.by_name, n1=no_hints, n2=no_hints):
+        found = survey(cluster, "n3")
+    expected = (True, -1) if sign in ("compared", "full") else (False, 0)
+    assert (bool(found.describe_loss(["n1"])), found.grade.spare) == expected

@@ -203,6 +203,10 @@ class Survey:
             n for n in owners if (n, copies, at) in self._incomplete or not self.older.get(n, True)
         }
 
+    def _may_lag(self, left: Iterable[str], missing: set[str]) -> bool:
+        """Return True if each owner that is `left` may lack a write of a `missing` one."""
+        return all(n in self.reports and missing.intersection(self.reports[n].awaits) for n in left)
+
     def _grade_planned(self, at: int) -> Iterator[Grade]:
         yield from (self._grade_replicas(copies, at) for copies in self.copy_counts)
         yield from (self._grade_fragments(scheme, at) for scheme in self._schemes)
@@ -216,6 +220,9 @@ class Survey:
         whole = {n for n in whole if (n, copies, at) not in self._behind}
         compared = {n for n in whole & verified if (n, copies, at) not in self._uncompared}
         lower = max(len(compared), bool(verified)) - 1  # A missed write is on some other owner.
+        missing = set(owners) - filled
+        if len(missing) > 1 and self._may_lag(filled, missing):
+            lower = -1
         if _lacks_quorum(owners, self.down, self.read_quorum) or (
             len(up) < len(owners) and not filled
         ):
@@ -253,7 +260,6 @@ class Survey:
     def _replica_loss(self, gone: frozenset[str], is_strict: bool) -> str:
         ring, lacking = self.ring, set[str]()
         usable = (self._verified | self.older.keys()) - gone
-        awaits = {name: report.awaits for name, report in self.reports.items()}
         for copies in sorted(self.copy_counts):
             groups = ((at, set(ring.owners(at, copies))) for at in range(ring.partitions))
             shared = [(at, owners) for at, owners in groups if owners & gone]
@@ -266,8 +272,7 @@ class Survey:
             for at, owners in shared:
                 left = (owners & usable) - self._filling(owners, copies, at)
                 missing = owners - left
-                may_lag = all(missing.intersection(awaits.get(name, ())) for name in left)
-                if len(missing) > 1 and (is_strict or may_lag):
+                if len(missing) > 1 and (is_strict or self._may_lag(left, missing)):
                     lacking |= missing - gone
         if not lacking:
             return ""
