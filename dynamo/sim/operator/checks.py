@@ -51,10 +51,13 @@ class Checks:
         return all(is_recoverable(file, rest) for file in self._files.having("stored", "damaged"))
 
     def note_corruption(self) -> None:
-        """Note the files that a flipped bit has just destroyed."""
+        """Note the files that a flipped bit has just destroyed.
+
+        The chunks of an abandoned transfer are no replica: nothing refers to them, so they expire.
+        """
         drives = self.truth.intact(self._cluster.members())
         for file in self._files.having("stored"):
-            if not is_recoverable(file, drives):
+            if not is_recoverable(file, [drive for drive in drives if drive.refers_to(file)]):
                 self._excuse(file)
 
     def check_report(self) -> bool:

@@ -27,6 +27,10 @@ class Contents:
     fragments: dict[bytes, list[Fragment]]
     chunks: set[bytes]
 
+    def refers_to(self, file: File) -> bool:
+        """Return True if this drive has the record or a fragment of a file."""
+        return file.key.encode() in self.records or file.key.encode() in self.fragments
+
     def chunks_of(self, file: File) -> set[bytes]:
         """Return the chunks of a file and of its fragments that are here."""
         own = (each.own_chunks for each in self.fragments.get(file.key.encode(), ()))
