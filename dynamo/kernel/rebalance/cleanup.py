@@ -8,7 +8,8 @@ has it and has verified its chunks, and if it did not change since it was compar
 down are waited for.
 
 While a ring is pending, only partitions that this node owns in neither ring are cleaned up, because
-the change may be waiting for their space. Nothing is deleted while the old ring drains.
+the change may be waiting for their space. A joining node has such partitions if the pending ring
+has changed. Nothing is deleted while the old ring drains.
 
 A new layout ends the work in progress. A step counts as a request in progress until its
 deletions are on disk. So they are complete before this node reports that it uses the new layout,
@@ -172,7 +173,7 @@ class Cleanup(Task):
             self._work.clear()
             self._owned.clear()
             self._note("")
-        is_allowed = layout.stage != "going" and layout.in_ring(view.name)
+        is_allowed = layout.stage != "going" and layout.knows(view.name)
         return is_allowed and self.context.records.merkle_index.is_complete
 
     def _keepers(self, partition: int, copies: int) -> tuple[str, ...]:

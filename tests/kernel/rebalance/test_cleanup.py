@@ -507,3 +507,16 @@ def test_copies_beyond_those_of_the_bucket_go_although_nothing_else_is_written(s
         assert ask("PUT", f"{path}/k2?n=5&w=5", at.encode() * size, at).status == 200
         assert ask("GET", f"{path}/k2").body == at.encode() * size, "the old version is replaced"
         s3.cluster.pass_time(30)
+
+
+def test_a_joining_node_drops_what_it_copied_for_an_earlier_pending_ring() -> None:
+    """These records miss later deletes, and would keep a full cluster from freeing fragments."""
+    cluster = cluster_of(3, 5)
+    fill(cluster, KEYS)
+    cluster.change(*cluster.names[:4])
+    transfer(cluster)
+    copied = {f"k{i}" for i in range(KEYS) if "n4" in holders(cluster, f"k{i}")}
+    cluster.change(*cluster.names)
+    assert clear(cluster, "n4") > 0
+    cluster.switch()
+    assert all(("n4" in holders(cluster, key)) == ("n4" in owners(cluster, key)) for key in copied)
