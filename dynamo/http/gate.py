@@ -6,6 +6,8 @@ A port without a gate lets everybody do everything. Each route tells the gate wh
     "admin"       the admin token. This is the default.
     "metrics"     the admin token, or the token for metrics
     "any key"     any access key. The answer has only what it may see, or the handler asks for more.
+                  Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
+    "signer"      any access key. The handler authorizes what the body names.
     "identity"    nothing, but a credential that is sent must be right
     "form"        the same. The handler asks for the right, because the form has the names.
     "greeting"    nothing, and a wrong credential counts as none

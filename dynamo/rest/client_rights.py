@@ -5,7 +5,7 @@ ones apart, it is the name that S3 has for it, such as "DeleteObject". A route m
 
     "see bucket"    a right in the bucket, whichever it is
     "make bucket"   the right to make buckets, or to configure this one if it exists
-    "own bucket"    the right to configure the bucket
+    "own bucket"    the right to change the grants in the bucket
 
 The admin may configure all buckets, but may not read or write files.
 """
@@ -42,6 +42,10 @@ class ClientRights(Identity):
 
     def require_making(self, bucket: str) -> None:
         """Require the right to make this bucket, or to set its properties."""
+
+    def owner_of_new_bucket(self) -> str:
+        """Return the key that owns a bucket which this client creates, "" for none."""
+        return self.key_id
 
     def require_stored(self, bucket: str, key: str, version: Version) -> None:
         """Require the right to read this version. It may belong to another user than its bucket."""

@@ -1,16 +1,11 @@
-"""Tests of the verbs webhook, secret, token and key import."""
+"""Tests of the verbs webhook, secret and token."""
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
-
-import pytest
 
 from dynamo.client.login import Login, read_login, store_login
-from dynamo.features.access.verbs.minio_export import list_keys
 from tests.support.receiver import IP, URL
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
@@ -58,75 +53,6 @@ def test_a_new_token_is_stored_also_if_the_first_answer_is_lost(store: ScriptedN
     assert (result.exit_code, result.stdout) == (0, f"{read_login().admin_token}\n")
     assert json.loads(store.requests("PUT")[0].body) == {"token": result.stdout.strip()}
     assert "still works" not in result.stderr
-
-
-def allow(actions: str, *places: str, **more: Any) -> dict[str, Any]:
-    resources = [f"arn:aws:s3:::{place}" for place in places]
-    names = [f"s3:{action}" for action in actions.split()]
-    return {"Effect": "Allow", "Action": names, "Resource": resources, **more}
-
-
-def export_of(*statements: Any, **accounts: Any) -> dict[str, Any]:
-    account = {"parent": "ann", "secretKey": "its secret", "status": "on"}
-    return {
-        "policies": {"own": {"Statement": statements}},
-        "users": {"ann": {"secretKey": "her secret", "status": "enabled"}},
-        "groups": {"team": {"status": "enabled", "members": ["ann"]}},
-        "svcaccts": {name: account | more for name, more in accounts.items()},
-        "user_mappings": {},
-        "group_mappings": {"team": {"policy": "gone,own"}},
-    }
-
-
-@pytest.mark.parametrize(
-    ("statements", "rights", "lacks"),
-    [
-        ([allow("*", "*")], [("owner", None, ""), ("create", None, "")], 0),
-        ([allow("GetBucketLocation GetObject", "*")], [("read", None, "")], 0),
-        ([allow("*", "b", "b/*")], [("owner", "b", "")], 0),
-        ([allow("*", "b/${aws:username}/*")], [("read", "b", "ann/"), ("write", "b", "ann/")], 0),
-        ([allow("ListBucket", "b"), allow("Put*", "b/in*")], [("write", "b", "in")], 0),
-        ([allow("GetObject", "b/one.txt", "b/*.jpg", "b*")], [], 3),
-        ([allow("DeleteObject", "b/*")], [], 1),
-        ([allow("GetObject", "b/*", Condition={"IpAddress": {}})], [], 1),
-        ([allow("*", "*"), allow("GetObject", "b/*", Effect="Deny")], [], 1),
-    ],
-)
-def test_a_policy_of_minio_gives_no_right_that_it_does_not_fit(
-    statements: Any, rights: Any, lacks: int
-) -> None:
-    (key,) = list_keys(export_of(*statements))
-    assert (key.rights, len(key.lacks)) == (rights, lacks)
-
-
-def test_an_access_key_has_at_most_the_rights_of_its_user() -> None:
-    export = export_of(
-        allow("GetObject", "*"),
-        narrow={"sessionPolicy": {"Statement": [allow("*", "b/*")]}},
-        off={"status": "off"},
-        of_root={"parent": "root"},
-        of_ldap={"parent": "uid=bob", "claims": {"ldapUser": "bob"}},
-    )
-    assert {key.id: key.rights for key in list_keys(export)} == {
-        "ann": [("read", None, "")],
-        "narrow": [("read", "b", "")],
-        "of_root": [("owner", None, ""), ("create", None, "")],
-        "of_ldap": [],
-    }
-
-
-def test_an_import_names_what_it_leaves_out_and_can_be_repeated(store: ScriptedNode) -> None:
-    with ZipFile("iam.zip", "w") as archive:
-        for name, part in export_of(allow("GetObject", "photos/*", "later/*")).items():
-            archive.writestr(f"iam-assets/{name}.json", json.dumps(part))
-    first = run_command("key", "import", "iam.zip", "--yes", url=store.url)
-    assert (first.exit_code, "no bucket named 'later'" in first.stderr) == (1, True)
-    store.fill({}, "later")
-    assert run_command("key", "import", "iam.zip", "--yes", url=store.url).exit_code == 0
-    (key,) = json.loads(run_command("key", "ls", "--json", url=store.url).stdout)["keys"]
-    assert sorted(right["bucket"] for right in key["rights"]) == ["later", "photos"]
-    Path("iam.zip").write_text("something else")
-    assert run_command("key", "import", "iam.zip", url=store.url).exit_code == 2
 
 
 def test_a_rotation_warns_with_yes_and_json(store: ScriptedNode) -> None:

@@ -117,6 +117,13 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     page.js("document.querySelector('[aria-label=\"Write photos\"]').click()")
     page.wait("!/writes/.test(document.querySelector('.key-list').innerText)", SOON_S)
     assert page.text("h2") == "<b>laptop"
+    page.click_button("Set policy", ".details", SOON_S)
+    page.wait("document.activeElement.name === 'policy'")
+    page.write('{"Statement": {"Sid": "<i>", "Effect": "Deny", "Action": "*", "Resource": "*"}}')
+    page.click_button("Save", "dialog", SOON_S)
+    page.wait_for_text('"Sid": "<i>"', SOON_S)
+    page.wait("!document.querySelector('dialog[open]')", SOON_S)
+    assert (await ask(node, "GET", "buckets/photos/objects", Authorization=bearer)).status == 403
     page.click_button("Revoke", ".details", SOON_S)
     page.click_button("Revoke", "dialog", SOON_S)
     page.wait_for_text("<b>laptop is revoked. All nodes refuse it.", SOON_S)

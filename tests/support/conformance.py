@@ -234,11 +234,14 @@ def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
 
     def send(method: str, path: str, body: bytes) -> bytes:
         headers = {"Authorization": f"Bearer {ADMIN}"}
-        request = requests.Request(method, f"http://localhost{path}", headers, data=body)
+        names = {"key_id": "imported"} if "{key_id}" in path else {}
+        url = f"http://localhost{path.format(**names)}"
+        request = requests.Request(method, url, headers, data=body)
         adapter = DirectConnection if path in STREAMS else SimulatedNetwork
         answer, operation = adapter(site).send(request.prepare()), schema[path][method]
         assert answer.ok, (path, answer.text)
-        operation.Case().validate_response(answer, [getattr(checks, name) for name in CHECKS])
+        case = operation.Case(path_parameters=names)
+        case.validate_response(answer, [getattr(checks, name) for name in CHECKS])
         print(operation.definition.raw["operationId"], f"{answer.status_code}:1")
         return answer.content
 

@@ -1,6 +1,6 @@
 """Successful requests for the operations whose input schemathesis cannot guess.
 
-They need a MessagePack body, a real folder, a cluster secret or a dead node.
+They need a MessagePack body, a policy, a real folder, a cluster secret or a dead node.
 """
 
 from __future__ import annotations
@@ -69,6 +69,13 @@ def back_up_and_restore(send: Send) -> None:
 def administer(send: Send, site: Site, disk: Path) -> None:
     def post(path: str, **fields: Any) -> None:
         send("POST", path, json.dumps(fields).encode())
+
+    policy = json.dumps({"Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}]})
+    imported = {"secret": SECRET, "user": "ann", "policies": {"all": policy}}
+    send("PUT", "/v1/keys/{key_id}/import", json.dumps(imported).encode())
+    send("PUT", "/v1/keys/{key_id}/policy", policy.encode())
+    post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
+    post("/v1/keys/{key_id}/disable")
 
     first, *_, last = site.names
     for node in site.cluster.up:

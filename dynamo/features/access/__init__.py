@@ -10,6 +10,8 @@ Keys and rights are entries of the kernel's table of buckets.
     condition_values        the facts about a request that bucket policies compare
     key_limits              the share of connections and memory that one key may use
     keys, keys_api          keys, their rights, the admin token, and links
+    policies_api            sets, checks and imports identity policies
+    imported_keys           merges a key from MinIO with local changes
     access_api              `/v1/access`
     setup                   the first key and the admin token of a cluster
     openapi                 the credentials in `/openapi.json`

@@ -99,21 +99,8 @@ class ConditionValues:
             return getattr(self.request.transport.getPeer(), "host", None)
         if key == "aws:securetransport":
             return "true" if self.request.isSecure() else "false"
-        if key == "aws:currenttime":
-            return datetime.fromtimestamp(self.now, UTC).isoformat()
-        if key == "aws:epochtime":
-            return str(int(self.now))
-        if key in ("aws:resourceaccount", "s3:resourceaccount"):
-            return self.bucket_owner or None
-        if key in ("aws:principalisawsservice", "aws:viaawsservice"):
-            return "false"
-        key_id = self.client.key_id
-        if key == "aws:principaltype":
-            return "Anonymous" if key_id is None else "User"
-        if key == "aws:principalarn":
-            return None if key_id is None else f"arn:aws:iam::{key_id}:user/{key_id}"
-        if key in KEYS_OF_CLIENTS:
-            return key_id
+        if value := context_value(key, self.client.key_id, self.bucket_owner, self.now):
+            return value
         signed = self.client.signature
         if signed is None:
             return None
@@ -151,6 +138,25 @@ class ConditionValues:
         if sum(map(bool, text.split("&"))) > OBJECT_TAGS_MAX:
             return {}
         return dict(parse_qsl(text, keep_blank_values=True))
+
+
+def context_value(key: str, key_id: str | None, bucket_owner: str, now: float) -> str | None:
+    """Return the value of a condition key that does not depend on the HTTP request."""
+    if key == "aws:currenttime":
+        return datetime.fromtimestamp(now, UTC).isoformat()
+    if key == "aws:epochtime":
+        return str(int(now))
+    if key in ("aws:resourceaccount", "s3:resourceaccount"):
+        return bucket_owner or None
+    if key in ("aws:principalisawsservice", "aws:viaawsservice"):
+        return "false"
+    if key == "aws:principaltype":
+        return "Anonymous" if key_id is None else "User"
+    if key == "aws:principalarn":
+        return None if key_id is None else f"arn:aws:iam::{key_id}:user/{key_id}"
+    if key in KEYS_OF_CLIENTS:
+        return key_id
+    return None
 
 
 def _one(value: str | None) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.condition_values import ConditionValues
@@ -15,12 +16,17 @@ from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Credentia
 from dynamo.features.access.key_limits import admit
 from dynamo.features.access.rights import RequestAccess, StoredRights, access_of, stored_rights
 from dynamo.features.access.rules.access_table import AccessTable
-from dynamo.features.access.rules.bucket_rules import (
+from dynamo.features.access.rules.decision import (
     Access,
-    is_allowed,
+    decide,
+    decide_listing,
     is_guest_writer,
+    is_imported,
     owner_of_upload,
+    owns_new_buckets,
+    policy_of,
 )
+from dynamo.features.access.rules.minio_rules import FORCE_DELETE
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.http.query import find_values
@@ -113,6 +119,7 @@ class AccessGate:
         if self.view.was_away():
             await self.view.catch_up()
         self._identify(request, host_bucket, s3_action)
+        access_of(request).require_usable_key()
 
     def _identify(self, request: Request, host_bucket: str | None, s3_action: str) -> Principal:
         """Return the client, and set its rights. One that is refused has those of nobody."""
@@ -162,6 +169,8 @@ class AccessGate:
         self, client: Principal, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
         need, access = request.description.needs, access_of(request)
+        if need != "identity":
+            access.require_usable_key()
         if need == "read" and not arguments["key"]:
             need = "list"  # `/v1/buckets/{bucket}/objects/` lists files too.
         if need in _S3_NAMES or need in ACTIONS:
@@ -172,7 +181,7 @@ class AccessGate:
                 return access.look_and_require(need, bucket, key)
             access.require(need, bucket, key)
         elif need == "own bucket":
-            access.require("configure", decode_bucket(arguments["bucket"]))
+            access.require("ManageGrants", decode_bucket(arguments["bucket"]))
         elif need == "see bucket":
             known = self.buckets.get(decode_bucket(arguments["bucket"]))
             _require(not known.is_there or access.sees(known), client, "see this bucket")
@@ -181,8 +190,10 @@ class AccessGate:
         elif need == "metrics":
             credential = "the admin token or the metrics token"
             _require(client in (ADMIN, METRICS), client, "read the metrics", credential)
-        elif need == "any key":
+        elif need in ("any key", "signer"):
             _require(client.kind in ("key", "admin"), client, "do this")
+            if need == "any key" and "bucket" not in arguments:
+                access.require_listing()
         elif need not in ("form", "identity"):
             _require(client is ADMIN, client, "do this", "the admin token")
         return None
@@ -209,6 +220,7 @@ class LimitedAccess(RequestAccess):
         self._owner = weakref.ref(request)
         self._s3_action, self.kind = s3_action, client.kind
         self.key_id = client.key_id or ""
+        self._had_policy = self.has_policy
         self.is_provisional = request.body.is_arriving
         self._granted: list[tuple[str, str, str, StoredRights | None, float]] = []
         """The rights that `confirm` asks for again, each with the time at which it was allowed."""
@@ -222,6 +234,14 @@ class LimitedAccess(RequestAccess):
         request = self._owner()
         assert request is not None, "rights are asked for while their request exists"
         return request
+
+    @property
+    def has_policy(self) -> bool:
+        return policy_of(self._gate.table, self.key_id) is not None
+
+    @property
+    def ignores_acl_headers(self) -> bool:
+        return is_imported(self._gate.table, self.key_id)
 
     def author(self) -> str:
         known = self._gate.table.keys.get(self.key_id)
@@ -262,7 +282,7 @@ class LimitedAccess(RequestAccess):
     def _require(
         self, action: str, bucket: str, key: str, stored: StoredRights | None, now: float
     ) -> None:
-        asked = ACTIONS[self._name(action)]
+        asked = ACTIONS["PutBucketPolicy" if action == "ManageGrants" else self._name(action)]
         if asked.need == "configure" and self._client is ADMIN:
             return
         allowed = self._is_allowed(action, bucket, key, stored, now)
@@ -313,34 +333,68 @@ class LimitedAccess(RequestAccess):
     ) -> bool:
         """Return True if the client may do this. `now` is the time for the conditions of a policy,
         in seconds since the epoch."""
-        known = self._gate.buckets.get(bucket)
-        if not known.is_there:
-            # Any key may learn that a bucket does not exist. On the S3 port, everybody may.
-            return bool(self._s3_action) or self._client.kind == "key"
-        tags, name = {} if stored is None else stored.tags, self._name(action)
+        if self._had_policy and self.key_id not in self._gate.table.keys:
+            return False  # A revocation during the request must not lift the key's Deny.
+        if action == "DeleteBucket" and not self._s3_action:
+            action = FORCE_DELETE
+        access = self._describe(action, self._gate.buckets.get(bucket), key, stored, now)
+        if is_key_free:
+            access = replace(access, is_key_free=True)
+        return decide(self._gate.table, access).is_allowed
+
+    def _describe(
+        self,
+        action: str,
+        bucket: Bucket,
+        key: str = "",
+        stored: StoredRights | None = None,
+        now: float | None = None,
+    ) -> Access:
+        """Return the question to `decide` for an action of this request."""
+        now = self._gate.credentials.wall_clock() if now is None else now
+        tags, owner = {} if stored is None else stored.tags, bucket.properties.owner
         # To learn that a file is missing is like a listing with its name as the prefix.
-        prefix = key if action in ("ListBucket", "ListBucketVersions") else None
-        return is_allowed(
-            self._gate.table,
-            Access(
-                bucket=known,
-                key_id=self._client.key_id,
-                action=name,
-                key=key,
-                values=ConditionValues(
-                    self._request, self._client, now, tags, known.properties.owner, prefix
-                ),
-                stored=None if stored is None else stored.acl,
-                is_own_upload=stored is not None and stored.is_own_upload,
-                is_key_free=is_key_free,
-            ),
+        has_prefix = action in ("ListBucket", "ListBucketVersions")
+        if action == "list" and key and self.has_policy:
+            has_prefix = True  # A zip names its folders in the body, not in the query.
+        prefix = key if has_prefix else None
+        return Access(
+            bucket=bucket,
+            key_id=self._client.key_id,
+            action=self._name(action),
+            key=key,
+            values=ConditionValues(self._request, self._client, now, tags, owner, prefix),
+            operation=self._s3_action,
+            stored=None if stored is None else stored.acl,
+            is_own_upload=stored is not None and stored.is_own_upload,
         )
+
+    def _can(self, action: str, bucket: Bucket) -> bool:
+        return decide(self._gate.table, self._describe(action, bucket)).is_allowed
+
+    def require_usable_key(self) -> None:
+        if self.has_policy:
+            what = "do anything, because its policy denies all actions"
+            _require(self._can("Connect", Bucket("")), self._client, what)
+
+    def require_listing(self) -> None:
+        if self._client is not ADMIN:
+            access = self._describe("ListAllMyBuckets", Bucket(""))
+            found = decide_listing(self._gate.table, access, self._gate.buckets.live.values())
+            _require(found.is_allowed, self._client, "list buckets")
+
+    def require_all(self, action: str, bucket: str, prefix: str) -> None:
+        self.require(action, bucket, prefix)
+        if self.has_policy:
+            access = self._describe(action, self._gate.buckets.get(bucket), prefix)
+            found = decide(self._gate.table, replace(access, scope="all"))
+            _require(found.is_allowed, self._client, f"use s3:{action} on all of these files")
 
     def _name(self, action: str) -> str:
         """Return the name that bucket policies have for an action."""
         if not action:
             return self._s3_action
-        if action in ACTIONS:
+        if action not in _S3_NAMES:
             return action
         if self._s3_action and ACTIONS[self._s3_action].need == action:
             return self._s3_action
@@ -349,38 +403,38 @@ class LimitedAccess(RequestAccess):
     def require_making(self, bucket: str) -> None:
         if self._client is ADMIN:
             return
-        if self._gate.buckets.get(bucket).is_there:
-            if self._s3_action and self.key_id:
-                return  # The client learns that the bucket exists.
+        known = self._gate.buckets.get(bucket)
+        if known.is_there and not (self._s3_action and self.key_id):
             self.require("configure", bucket)
-            return
-        key = None if not self.key_id else self._gate.table.keys.get(self.key_id)
-        _require(key is not None and key.create_buckets, self._client, "make buckets")
+        else:
+            action = "FindNameTaken" if known.is_there else "CreateBucket"
+            _require(self._can(action, known), self._client, "make buckets")
+
+    def owner_of_new_bucket(self) -> str:
+        is_owner = not self.has_policy or owns_new_buckets(self._gate.table, self.key_id)
+        return self.key_id if is_owner else ""
 
     def owner_of_upload(self, bucket: str, key: str) -> str | None:
-        known = self._gate.buckets.get(bucket)
-        return owner_of_upload(self._gate.table, known, self._client.key_id, key)
+        upload = self._describe("PutObject", self._gate.buckets.get(bucket), key)
+        return owner_of_upload(self._gate.table, upload)
 
     def signed_by(
         self, key_id: str, make_signature: Callable[[str], bytes], given: bytes
     ) -> LimitedAccess:
         client = self._gate.credentials.check(key_id, make_signature, given)
-        return LimitedAccess(self._gate, client, self._request, self._s3_action)
+        signed = LimitedAccess(self._gate, client, self._request, self._s3_action)
+        signed.require_usable_key()
+        return signed
 
     def frame_signer(self) -> FrameSigner | None:
         return self._gate.credentials.frame_signer(self._client)
 
     def sees(self, bucket: Bucket) -> bool:
-        return bucket.properties.public == "list" or self.has_right_in(bucket)
+        return self._client is ADMIN or self._can("SeeBucket", bucket)
 
     def can_store(self) -> bool:
-        table, buckets = self._gate.table, self._gate.buckets.live.values()
-        return bool(self.key_id) and any(table.can_write(self.key_id, each) for each in buckets)
-
-    def has_right_in(self, bucket: Bucket) -> bool:
-        if self._client is ADMIN:
-            return True
-        return bool(self.key_id) and self._gate.table.has_any_right(self.key_id, bucket)
+        buckets = self._gate.buckets.live.values()
+        return bool(self.key_id) and any(self._can("StoreSomething", each) for each in buckets)
 
 
 def _is_own(key_id: str | None, version: Version) -> bool:

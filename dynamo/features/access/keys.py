@@ -30,19 +30,21 @@ from dynamo.features.access.rules.entries import (
     FIRST,
     FORMER_ADMIN,
     NAME_BYTES_MAX,
+    KeyPolicy,
     Right,
     StoredKey,
     decode_key,
     encode_key,
     key_entry_name,
 )
+from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import TWIN_TRIES
+from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, TWIN_TRIES
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
 ID_MARK = "DK"
@@ -134,19 +136,22 @@ class AccessKeys:
         Do nothing if a key has this id and this secret. Raises `KeyExists`, `BadRequest` and
         `QuorumNotMet`.
         """
-        if key_id is not None and not is_key_id(key_id):
-            raise BadRequest("bad_parameter", f"The id of a key is {ID_RULE}.")
-        made = NewKey(key_id or self._new_id(), self._choose_secret(secret))
+        if key_id is not None:
+            check_id(key_id)
+        made = NewKey(key_id or self._new_id(), self.choose_secret(secret))
         if key_id is not None:
             known = await self.buckets.latest(key_entry_name(key_id))
             if known.generation and not known.is_there:
                 await self._disallow_all(key_id)  # The revocation may have been interrupted.
         try:
-            await self._create(made, StoredKey(name, b"", expires_ms, create_buckets, email))
+            await self.create(made, StoredKey(name, b"", expires_ms, create_buckets, email))
         except BucketExists:
             known = await self.buckets.find(key_entry_name(made.id))
-            if self._unseal(made.id, decode_key(known.properties.entry).secret) != made.secret:
+            if self.unseal(made.id, decode_key(known.properties.entry).secret) != made.secret:
                 raise KeyExists(made.id) from None
+            if decode_key(known.properties.entry).is_disabled:
+                why = f"The access key {made.id!r} exists and is disabled. Revoke it first."
+                raise BadRequest("bad_parameter", why) from None
         return made
 
     async def rotate(self, key_id: str, secret: str | None, old_until_ms: int) -> NewKey:
@@ -155,25 +160,43 @@ class AccessKeys:
         The present secret is still accepted before `old_until_ms`, unless that is 0. Raises
         `NoSuchKey`, `BadRequest` and `QuorumNotMet`.
         """
-        made = NewKey(key_id, self._choose_secret(secret))
+        made = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
             self.require_upgrade("An overlap of two secrets")
         sealed = await self.sealing.seal(made.id, made.secret)
 
-        def edit(content: bytes) -> bytes:
-            key = decode_key(content)
-            is_repeated = self._unseal(key_id, key.secret) == made.secret
+        def edit(key: StoredKey) -> StoredKey:
+            is_repeated = self.unseal(key_id, key.secret) == made.secret
             old = b"" if not old_until_ms else key.old_secret if is_repeated else key.secret
             until_ms = min(old_until_ms, key.old_until_ms) if is_repeated else old_until_ms
-            return encode_key(
-                msgspec.structs.replace(key, secret=sealed, old_secret=old, old_until_ms=until_ms)
+            return msgspec.structs.replace(
+                key, secret=sealed, old_secret=old, old_until_ms=until_ms
             )
 
+        await self.change(key_id, edit)
+        return made
+
+    async def set_policy(self, key_id: str, policy: KeyPolicy | None) -> None:
+        """Replace or remove the identity policy of a key. Raises `PolicyError` and `NoSuchKey`."""
+        if policy is not None:
+            validate_policy(policy)
+            self.require_policies()
+        await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
+
+    async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
+        """Replace a key by the result of `edit`. Raises `NoSuchKey` and `QuorumNotMet`."""
+        if not is_key_id(key_id):
+            raise NoSuchKey(key_id)
         try:
-            await self.buckets.change_entry(key_entry_name(key_id), edit)
+            await self.buckets.change_entry(
+                key_entry_name(key_id), lambda content: encode_key(edit(decode_key(content)))
+            )
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
-        return made
+
+    def require_policies(self) -> None:
+        """Raise `NotOffered` while a member would refuse every key that has a policy."""
+        self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
 
     def require_upgrade(self, what: str) -> None:
         """Raise `NotOffered` while a member runs a release that would not heed `what`."""
@@ -182,12 +205,13 @@ class AccessKeys:
     def _new_id(self) -> str:
         return ID_MARK + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
 
-    def _choose_secret(self, given: str | None) -> str:
+    def choose_secret(self, given: str | None) -> str:
+        """Return the given secret if it is valid, or a random one for None."""
         if given is not None and not is_key_secret(given):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
         return given or _token(self.random_bytes(32))
 
-    async def _create(self, made: NewKey, entry: StoredKey) -> None:
+    async def create(self, made: NewKey, entry: StoredKey) -> None:
         """Store a key with its secret, or raise `BucketExists`. `entry` has everything else."""
         stored = msgspec.structs.replace(
             entry, secret=await self.sealing.seal(made.id, made.secret)
@@ -207,10 +231,10 @@ class AccessKeys:
         Return None if another node was faster. Raises `QuorumNotMet`. The next call then goes on
         with the same key.
         """
-        made = self._coming_first or NewKey(self._new_id(), self._choose_secret(None))
+        made = self._coming_first or NewKey(self._new_id(), self.choose_secret(None))
         self._coming_first = made
         with suppress(BucketExists):
-            await self._create(made, StoredKey("first", b"", create_buckets=True))
+            await self.create(made, StoredKey("first", b"", create_buckets=True))
         with suppress(BucketExists):
             content = BucketProperties(entry=made.id.encode())
             await self.buckets.make(FIRST, content, change=False)
@@ -312,14 +336,17 @@ class AccessKeys:
             )
         if key is None:
             raise AccessDenied("unknown_key", f"There is no access key {key_id!r}.")
+        if key.is_disabled:
+            raise AccessDenied("unknown_key", f"The access key {key_id!r} is disabled.")
         if key.expires_ms is not None and now * 1000 >= key.expires_ms:
             raise AccessDenied("key_expired", f"The access key {key_id!r} has expired.")
-        secret = self._unseal(key_id, key.secret)
+        secret = self.unseal(key_id, key.secret)
         if key.old_secret and now * 1000 < key.old_until_ms:
-            return secret, self._unseal(key_id, key.old_secret)
+            return secret, self.unseal(key_id, key.old_secret)
         return (secret,)
 
-    def _unseal(self, key_id: str, sealed: bytes) -> str:
+    def unseal(self, key_id: str, sealed: bytes) -> str:
+        """Decrypt a secret of a key. Raise `NotReady` if this node cannot."""
         secret = self._secrets.get(sealed)
         if secret is None:
             secret = self.sealing.unseal(key_id, sealed)
@@ -368,6 +395,12 @@ class AccessKeys:
     async def rewrap(self) -> None:
         """Encrypt all secrets under the cluster's present secret, if an older one was used."""
         await self.sealing.rewrap()
+
+
+def check_id(key_id: str) -> None:
+    """Raise `BadRequest` unless a key can have this id."""
+    if not is_key_id(key_id):
+        raise BadRequest("bad_parameter", f"The id of a key is {ID_RULE}.")
 
 
 def token_digest(token: str) -> bytes:

@@ -12,7 +12,7 @@ from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.rights import access_of
-from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, Right, RightName
+from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, KeyPolicy, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.description import Named, Returned, about, describe
@@ -44,7 +44,7 @@ _LINK_SECONDS = msgspec.Meta(
 )
 
 
-_KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
+KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
 _CHOICE_OF_RIGHTS: Named = {
     "right": about(RightName, "Take away only this right."),
     "prefix": about(str, "Take away only the rights for this prefix."),
@@ -115,6 +115,19 @@ class _RightInAll(msgspec.Struct):
     prefix: str | None
 
 
+class _KeyPolicy(msgspec.Struct):
+    """The identity policy of an access key."""
+
+    documents: dict[str, str]
+    """JSON texts by name. A policy that was not imported has one, with an empty name."""
+
+    session: str | None
+    """An imported session policy, which must allow each request too."""
+
+    minio_user: str | None
+    """Set if the policy was imported, and is evaluated by MinIO's rules."""
+
+
 class KeyJson(msgspec.Struct):
     """An access key with its rights."""
 
@@ -125,6 +138,10 @@ class KeyJson(msgspec.Struct):
     email: str | None
     rights: list[_RightOfKey]
     in_all_buckets: list[_RightInAll]
+    policy: _KeyPolicy | None
+    imported: bool
+    disabled: bool
+    """True if an import found the key disabled or deleted in MinIO."""
 
 
 class _MadeKey(KeyJson):
@@ -194,7 +211,7 @@ class KeysApi:
         """Create an access key."""
         wanted = await read_json(request, _NewKey)
         expires = (
-            None if wanted.expires is None else _read_end_ms(wanted.expires, self._wall_clock())
+            None if wanted.expires is None else read_end_ms(wanted.expires, self._wall_clock())
         )
         made = await self._keys.make(
             wanted.name,
@@ -210,7 +227,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
     @describe(
         "Keys",
-        path=_KEY_ID,
+        path=KEY_ID,
         body=_KeyRotation,
         answers={200: _MadeKey},
         errors=(NoSuchKey, NotOffered),
@@ -240,7 +257,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
-        path=_KEY_ID,
+        path=KEY_ID,
         headers=RETRY,
         answers={200: _RevokedKey},
         errors=(NoSuchKey, Replaced),
@@ -289,7 +306,7 @@ class KeysApi:
     @describe(
         "Keys",
         needs="own bucket",
-        path=_KEY_ID,
+        path=KEY_ID,
         headers=RETRY,
         body=_NewRight,
         answers={200: _RightInBucket},
@@ -303,7 +320,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
     @describe(
         "Keys",
-        path=_KEY_ID,
+        path=KEY_ID,
         headers=RETRY,
         body=_NewRight,
         answers={200: _RightInBucket},
@@ -334,7 +351,7 @@ class KeysApi:
     @describe(
         "Keys",
         needs="own bucket",
-        path=_KEY_ID,
+        path=KEY_ID,
         query=_CHOICE_OF_RIGHTS,
         headers=RETRY,
         answers={204: Returned(None, "The key does not have these rights any more.")},
@@ -348,7 +365,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
     @describe(
         "Keys",
-        path=_KEY_ID,
+        path=KEY_ID,
         query=_CHOICE_OF_RIGHTS,
         headers=RETRY,
         answers={204: Returned(None, "The key does not have these rights any more.")},
@@ -372,7 +389,7 @@ class KeysApi:
         return Answer(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    @describe("Keys", needs="any key", body=_NewLink, answers={200: _Link})
+    @describe("Keys", needs="signer", body=_NewLink, answers={200: _Link})
     async def create_link(self, request: Request) -> Answer:
         """Make a link to one file, signed with the client's access key."""
         wanted = await read_json(request, _NewLink)
@@ -422,6 +439,9 @@ class KeysApi:
             create_buckets=key.create_buckets,
             email=key.email or None,
             rights=rights,
+            policy=None if key.policy is None else _describe_policy(key.policy),
+            imported=bool(key.imported_secret),
+            disabled=key.is_disabled,
             in_all_buckets=[
                 _RightInAll(r.right, r.prefix or None)
                 for r in self._keys.table.rights(ALL_BUCKETS, key_id)
@@ -429,7 +449,12 @@ class KeysApi:
         )
 
 
-def _read_end_ms(text: str, now: float) -> int:
+def _describe_policy(policy: KeyPolicy) -> _KeyPolicy:
+    return _KeyPolicy(dict(policy.documents), policy.session or None, policy.minio_user or None)
+
+
+def read_end_ms(text: str, now: float) -> int:
+    """Return the expiry time of a key in milliseconds since the epoch."""
     try:
         return read_deadline(text, now, is_local=False)
     except ValueError as error:

@@ -49,6 +49,7 @@ _ALLOWED: dict[str, tuple[str, ...]] = {
     "identity": (*_KEY, "adminToken", _NOBODY),
     "admin": ("adminToken",),
     "metrics": ("adminToken", "metricsToken"),
+    "signer": (*_KEY, "adminToken"),
     "any key": (*_KEY, "adminToken"),
     "make bucket": (*_KEY, "adminToken"),
     "own bucket": (*_KEY, "adminToken"),

@@ -12,7 +12,6 @@ from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.tags.rules import tags_of
 from dynamo.http.request import EVERYBODY, Request
-from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import ClientRights
@@ -96,9 +95,24 @@ class RequestAccess(ClientRights):
         """Return what checks the signatures inside a body, or None if they need no check."""
         return None
 
-    def has_right_in(self, bucket: Bucket) -> bool:
-        """Return True if the client's access key has a right in the bucket."""
-        return True
+    @property
+    def has_policy(self) -> bool:
+        """True if the client's key has an identity policy."""
+        return False
+
+    @property
+    def ignores_acl_headers(self) -> bool:
+        """True for a key from MinIO, whose programs expect `x-amz-acl` to publish nothing."""
+        return False
+
+    def require_usable_key(self) -> None:
+        """Raise `AccessDenied` if the policy of the client's key denies everything."""
+
+    def require_listing(self) -> None:
+        """Require the permission to list buckets. `sees` filters the listing."""
+
+    def require_all(self, action: str, bucket: str, prefix: str) -> None:
+        """Require a permission for all objects with a prefix, if they are not checked singly."""
 
 
 _EVERYTHING = RequestAccess()

@@ -12,6 +12,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.openapi import CredentialSchemes
+from dynamo.features.access.policies_api import PoliciesApi
 from dynamo.features.access.setup import AccessSetup
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.http.routes import ApiRoutes
@@ -61,7 +62,8 @@ class AccessControl:
         keys_api = KeysApi(self.keys, self._kernel.coordinator, cluster.agreed_clock)
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
         nodes = partial(_addresses, cluster.view)
-        return keys_api.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
+        policies = PoliciesApi(self.keys, self.gate, cluster.agreed_clock)
+        return keys_api.app, policies.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
 
 
 def _addresses(view: Membership) -> Iterator[str]:

@@ -364,4 +364,4 @@ _DELETES: dict[bool | str, Deletes] = {True: "all", "markers": "markers", False:
 def _require_right(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
     """Raise `AccessDenied` unless the client may do itself what a mirror does for it."""
     if request.access.kind != "admin":
-        access_of(request).require(action, bucket.name, prefix)
+        access_of(request).require_all(action, bucket.name, prefix)

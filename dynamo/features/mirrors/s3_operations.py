@@ -81,7 +81,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         raise malformed_xml("Send at least one Rule.")
     for mirror in mirrors:
         # A mirror reads for its maker.
-        call.access.require("GetObject", call.bucket, mirror.prefix)
+        call.access.require_all("GetObject", call.bucket, mirror.prefix)
     now_ms = store.coordinator.wall_ms()
     await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
     return Answer(200, [])

@@ -38,15 +38,25 @@ BUCKETS_MAX = 10_000
 
 _REGION = re.compile(r"Credential=[^,]+/[0-9]{8}/([^/,]+)/[^/,]+/aws4_request")
 
+_ACTIONS_OF_DOCUMENTS = {
+    ACL: ("PutBucketAcl",),
+    LOCK: ("PutBucketObjectLockConfiguration", "PutBucketVersioning"),
+    OWNERSHIP: ("PutBucketOwnershipControls",),
+    TAGS: ("PutBucketTagging",),
+}
+"""What a key with a policy needs, besides `CreateBucket`, to create a bucket with a setting."""
+
 operations = Operations()
 
 
 @operations.route("GET /", "HeadBucket")
 async def list_buckets(store: S3Store, call: S3Call) -> Answer:
-    """List the buckets in which the client's access key has a right, as one page."""
+    """List the buckets that the client may see, as one page."""
     access = call.access
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "Without an access key nobody may list buckets.")
+    existing = await store.coordinator.list_buckets()
+    access.require_listing()
     prefix, token = call.query.get("prefix", ""), call.query.get("continuation-token")
     after = "" if token is None else decode_token(token)
     limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
@@ -54,8 +64,8 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
         raise invalid_argument(f"max-buckets must be 1 to {BUCKETS_MAX}.")
     known = [
         bucket
-        for bucket in await store.coordinator.list_buckets()
-        if bucket.name.startswith(prefix) and bucket.name > after and access.has_right_in(bucket)
+        for bucket in existing
+        if bucket.name.startswith(prefix) and bucket.name > after and access.sees(bucket)
         if call.query.get("bucket-region", REGION) == REGION
     ]
     buckets = [
@@ -93,11 +103,16 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         raise not_implemented("All buckets of this store share one namespace.")
     access = call.access
     documents = await _read_configuration(store, call)
-    documents |= documents_of_new_bucket(store, call, access.key_id)
+    owner = access.owner_of_new_bucket()
+    documents |= documents_of_new_bucket(store, call, owner)
     documents |= store.locks.documents_of_new_bucket(call)
-    properties = BucketProperties(conflicts="latest", quorum="strict", owner=access.key_id)
+    properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner)
     try:
         access.require_making(call.bucket)
+        if access.has_policy:
+            for name in documents.keys() & _ACTIONS_OF_DOCUMENTS:
+                for action in _ACTIONS_OF_DOCUMENTS[name]:
+                    access.require(action, call.bucket)
         await store.coordinator.create_bucket(
             call.bucket,
             properties.with_documents(0, documents),
@@ -107,7 +122,9 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     except BucketExists:
         known = await store.coordinator.find_bucket(call.bucket)
         is_maker = not access.is_limited or known.properties.owner == access.key_id
-        if not is_maker and not access.is_allowed("configure", call.bucket):
+        # A key that creates buckets by its policy shares them, like the users of an AWS account.
+        is_shared = not owner and access.is_allowed("CreateBucket", call.bucket)
+        if not (is_maker or is_shared or access.is_allowed("configure", call.bucket)):
             raise
         if not is_maker or not _has_settings(known.properties, documents):
             raise S3Error(

@@ -52,6 +52,9 @@ REDUNDANCY_REPORTS = 6
 SECRET_DELIVERY = REDUNDANCY_REPORTS
 """A member can be sent a new cluster secret or admin token directly."""
 
+IDENTITY_POLICIES = REDUNDANCY_REPORTS
+"""Members evaluate the policies of access keys."""
+
 FULL_CLUSTERS = REDUNDANCY_REPORTS
 """Fragments are freed during a ring change, and holders with little free space convert in turn."""
 

@@ -44,7 +44,7 @@ class BucketForms:
         name = bucket_in(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
         rights_of(request).require_making(name)
-        properties = BucketProperties(owner=request.access.key_id)
+        properties = BucketProperties(owner=rights_of(request).owner_of_new_bucket())
         node, _ = await self.coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), client_left=request.has_client_left
         )

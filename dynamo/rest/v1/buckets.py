@@ -144,7 +144,9 @@ class BucketsApi:
         sent = await read_json(
             request, _BucketChange, code="bad_properties", what="bucket's properties"
         )
-        properties = sent.apply_to(BucketProperties(owner=request.access.key_id))
+        properties = sent.apply_to(BucketProperties(owner=rights_of(request).owner_of_new_bucket()))
+        if properties.public:
+            rights_of(request).require("PutBucketPolicy", name)
 
         def has_left() -> bool:
             # Another client may have made the bucket since the first check.

@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import Acl, canned_acl, encode_acl
-from dynamo.features.access.rules.bucket_rules import Access, is_allowed, owner_of_upload
+from dynamo.features.access.rules.decision import Access, decide, owner_of_upload
 from dynamo.features.access.rules.entries import Right
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -61,7 +61,7 @@ def allowed(
             stored=stored,
             is_key_free=is_key_free,
         )
-        return is_allowed(table(place), access)
+        return decide(table(place), access).is_allowed
 
     return {key_id for key_id in (OWNER, READER, WRITER, OTHER, None) if may(key_id)}
 
@@ -157,9 +157,14 @@ def test_a_document_of_a_newer_release_opens_nothing(documents: Mapping[str, str
 
 
 def test_who_owns_an_upload() -> None:
+    def owner(place: Bucket, key_id: str | None) -> str | None:
+        upload = Access(
+            bucket=place, key_id=key_id, action="PutObject", key="a", values=lambda _: ()
+        )
+        return owner_of_upload(table(place), upload)
+
     place = bucket(acl=encode_acl(acl("public-read-write")))
-    owners = {key: owner_of_upload(table(place), place, key, "a") for key in (OWNER, WRITER, None)}
+    owners = {key: owner(place, key) for key in (OWNER, WRITER, None)}
     assert owners == {OWNER: None, WRITER: None, None: ""}, "they upload for the bucket's owner"
-    assert owner_of_upload(table(place), place, OTHER, "a") == OTHER
-    enforced = bucket(ownership="BucketOwnerEnforced")
-    assert owner_of_upload(table(enforced), enforced, OTHER, "a") is None
+    assert owner(place, OTHER) == OTHER
+    assert owner(bucket(ownership="BucketOwnerEnforced"), OTHER) is None

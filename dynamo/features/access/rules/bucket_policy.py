@@ -1,4 +1,4 @@
-"""Bucket policies: JSON documents that allow or deny actions on a bucket and its objects.
+"""The policy engine: parses and evaluates bucket policies and the identity policies of keys.
 
 A policy has statements. Each says to whom it applies, to which actions, to which resources, and
 under which conditions (`dynamo.features.access.rules.policy_conditions`):
@@ -14,25 +14,29 @@ maintained library evaluates such policies outside AWS.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, Literal
 
 import attrs
 
 from dynamo.features.access.rules.patterns import (
     Values,
+    fill,
     has_variables,
     matches_filled,
     matches_pattern,
 )
 from dynamo.features.access.rules.policy_conditions import (
+    KEYS_OF_TAGS,
     Condition,
     PolicyError,
     parse_conditions,
     read_text,
     read_texts,
 )
-from dynamo.features.access.rules.s3_actions import ACTIONS, NOT_OFFERED
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, NOT_OFFERED
 from dynamo.text.text import parse_json
 
 POLICY_BYTES_MAX = 20 * 1024
@@ -54,8 +58,12 @@ _ARN = "arn:aws:s3:::"
 _USER_ARN = "arn:aws:iam::"
 _VERSIONS = ("2012-10-17", "2008-10-17")
 _KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *NOT_OFFERED)}
+_IDENTITY_ACTIONS = (*_KNOWN_ACTIONS, *map(str.lower, ACCOUNT_ACTIONS))
 
 Verdict = Literal["allow", "deny", "silent"]
+
+Scope = Literal["one", "all", "some"]
+"""Whether a question is about one resource, or about all or some resources with a prefix."""
 
 
 @attrs.frozen
@@ -73,6 +81,14 @@ class PolicyQuestion:
 
     values: Values
     """Returns the values that conditions ask for."""
+
+    scope: Scope = "one"
+
+    operation: str = ""
+    """The main action of the S3 operation that needs `action`."""
+
+    alias: str = ""
+    """Another spelling of the resource, which only an identical pattern matches."""
 
 
 @attrs.frozen
@@ -104,15 +120,40 @@ class Statement:
 
     conditions: tuple[Condition, ...]
 
+    label: str
+    """Names the statement in messages, by its position and its Sid."""
+
     def applies(self, question: PolicyQuestion) -> bool:
         """Return True if the statement is about this request."""
         who, name = self.principals.items, question.action.lower()
-        return (
+        if not (
             self.principals.has(EVERYBODY in who or question.key_id in who)
             and self.actions.has(any(matches_pattern(p, name) for p in self.actions.items))
-            and self.resources.has(any(_covers(p, question) for p in self.resources.items))
-            and all(condition.holds(question.values) for condition in self.conditions)
+        ):
+            return False
+        if question.scope != "one":
+            return self._applies_to_prefix(question)
+        is_covered = self.resources.has(any(_covers(p, question) for p in self.resources.items))
+        return is_covered and all(each.holds(question.values) for each in self.conditions)
+
+    def _applies_to_prefix(self, question: PolicyQuestion) -> bool:
+        """For "all", an Allow must cover the prefix and a Deny need only overlap it.
+
+        For "some" it is the reverse.
+        """
+        must_cover = (self.effect == "allow") == (question.scope == "all")
+        test = _covers_prefix if must_cover != self.resources.is_negated else _may_overlap
+        return self.resources.has(any(test(p, question) for p in self.resources.items)) and all(
+            not must_cover if each.key.startswith(KEYS_OF_TAGS) else each.holds(question.values)
+            for each in self.conditions
         )
+
+    @property
+    def denies_everything(self) -> bool:
+        """True for an unconditional Deny of all actions on all resources."""
+        if self.effect != "deny" or self.conditions:
+            return False
+        return all("*" in c.items and not c.is_negated for c in (self.actions, self.resources))
 
     def texts(self) -> Iterable[str]:
         """Yield the texts that may have variables."""
@@ -134,18 +175,23 @@ class Statement:
 
 @attrs.frozen
 class Policy:
-    """The policy of a bucket."""
+    """A parsed policy document."""
 
     statements: tuple[Statement, ...]
 
     def verdict(self, question: PolicyQuestion) -> Verdict:
         """Return what the policy says about a request."""
-        found: Verdict = "silent"
+        found = self.find(question)
+        return "silent" if found is None else found.effect
+
+    def find(self, question: PolicyQuestion) -> Statement | None:
+        """Return the deciding statement: the first Deny that applies, or else the first Allow."""
+        found = None
         for statement in self.statements:
             if statement.applies(question):
                 if statement.effect == "deny":
-                    return "deny"
-                found = "allow"
+                    return statement
+                found = found or statement
         return found
 
     @property
@@ -162,16 +208,28 @@ class Policy:
 
 def _covers(pattern: str, question: PolicyQuestion) -> bool:
     """Return True if a resource of a statement includes that of a request."""
+    if question.alias and question.alias == fill(pattern, question.values):
+        return True
     if has_variables(pattern):
         return matches_filled(pattern, question.resource, question.values)
     return matches_pattern(pattern, question.resource)
 
 
-def parse_policy(text: str, bucket: str) -> Policy:
-    """Return the policy that a JSON document describes.
+def _covers_prefix(pattern: str, question: PolicyQuestion) -> bool:
+    return pattern.endswith("*") and _covers(pattern, question)
 
-    Raise `PolicyError` if it is not valid, or has an element that is not supported.
-    """
+
+def _may_overlap(pattern: str, question: PolicyQuestion) -> bool:
+    """Return False only if no resource with the question's prefix can match a pattern."""
+    filled, prefix = fill(pattern, question.values), question.resource
+    if filled is None:
+        return True
+    head = re.split("[*?]", filled, maxsplit=1)[0]
+    return head.startswith(prefix) or (head != filled and prefix.startswith(head))
+
+
+def parse_document(text: str) -> dict[str, Any]:
+    """Return a policy as a JSON object whose `Statement` is a list of objects."""
     if text.count("*") > STARS_MAX:
         raise PolicyError(f"A policy has at most {STARS_MAX} characters *.")
     try:
@@ -180,40 +238,82 @@ def parse_policy(text: str, bucket: str) -> Policy:
         raise PolicyError(f"The policy is not valid JSON. It {error}.") from None
     if not isinstance(document, dict):
         raise PolicyError("The policy must be a JSON object.")
+    statements = document.get("Statement") or []
+    if not isinstance(statements, list):
+        statements = [statements]
+    if not all(isinstance(each, dict) for each in statements):
+        raise PolicyError("Each Statement must be a JSON object.")
+    return {**document, "Statement": statements}
+
+
+def parse_policy(text: str, bucket: str) -> Policy:
+    """Parse a bucket policy. Raise `PolicyError` if it is invalid or not fully supported."""
+    statements, with_variables = _read_statements(text)
+    found = []
+    for number, each in enumerate(statements, 1):
+        found.append(parsed := _statement(each, number, bucket, _actions, with_variables))
+        if not parsed.actions.is_negated:
+            _require_resource(parsed.actions, parsed.resources)
+    if sum(has_variables(text) for each in found for text in each.texts()) > VARIABLES_MAX:
+        raise PolicyError(f"Variables can be in at most {VARIABLES_MAX} texts of a policy.")
+    return Policy(tuple(found))
+
+
+def parse_identity_policy(text: str) -> Policy:
+    """Parse the policy of an access key. Raise `PolicyError` as `parse_policy` does."""
+    statements, with_variables = _read_statements(text)
+    actions = partial(_actions, names=_IDENTITY_ACTIONS)
+    return Policy(
+        tuple(
+            parse_identity_statement(each, number, actions, with_variables=with_variables)
+            for number, each in enumerate(statements, 1)
+        )
+    )
+
+
+def parse_identity_statement(
+    found: Mapping[str, Any],
+    number: int,
+    read_actions: Callable[[Any], Iterable[str]],
+    *,
+    with_variables: bool,
+) -> Statement:
+    """Parse a statement that has no principal, and may name any bucket."""
+    if "Principal" in found or "NotPrincipal" in found:
+        raise PolicyError("The policy of a key applies to that key. Remove the Principal.")
+    return _statement({**found, "Principal": EVERYBODY}, number, None, read_actions, with_variables)
+
+
+def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
+    """Return the statements of a policy, and whether its version has variables."""
+    document = parse_document(text)
     _refuse_others(document, ("Version", "Id", "Statement"))
     version = document.get("Version", _VERSIONS[1])
     if version not in _VERSIONS:
         raise PolicyError(f"The policy must have the Version {_VERSIONS[0]}.")
-    statements = document.get("Statement")
-    if isinstance(statements, dict):
-        statements = [statements]
-    if not isinstance(statements, list) or not statements:
+    if not document["Statement"]:
         raise PolicyError("The policy must have a Statement.")
-    with_variables = version == _VERSIONS[0]
-    found = tuple(_statement(each, bucket, with_variables) for each in statements)
-    if sum(has_variables(text) for each in found for text in each.texts()) > VARIABLES_MAX:
-        raise PolicyError(f"Variables can be in at most {VARIABLES_MAX} texts of a policy.")
-    return Policy(found)
+    return document["Statement"], version == _VERSIONS[0]
 
 
-def _statement(found: Any, bucket: str, with_variables: bool) -> Statement:
-    if not isinstance(found, dict):
-        raise PolicyError("Each Statement must be a JSON object.")
+def _statement(
+    found: Mapping[str, Any],
+    number: int,
+    bucket: str | None,
+    read_actions: Callable[[Any], Iterable[str]],
+    with_variables: bool,
+) -> Statement:
     lists = ("Principal", "Action", "Resource")
     _refuse_others(found, ("Sid", "Effect", "Condition", *lists, *(f"Not{name}" for name in lists)))
     if found.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("The Effect of a statement must be Allow or Deny.")
-    principals = _choice(found, "Principal", _principals)
-    actions = _choice(found, "Action", _actions)
-    resources = _choice(found, "Resource", lambda value: _resources(value, bucket, with_variables))
-    if not actions.is_negated:
-        _require_resource(actions, resources)
     return Statement(
         "allow" if found["Effect"] == "Allow" else "deny",
-        principals,
-        actions,
-        resources,
+        _choice(found, "Principal", _principals),
+        _choice(found, "Action", read_actions),
+        _choice(found, "Resource", lambda value: _resources(value, bucket, with_variables)),
         parse_conditions(found.get("Condition", {}), with_variables=with_variables),
+        f"statement {number}" + (f" ({found['Sid']!r})" if found.get("Sid") else ""),
     )
 
 
@@ -263,21 +363,25 @@ def _principal(text: str) -> str:
     return key_id
 
 
-def _actions(value: Any) -> Iterable[str]:
+def _actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterable[str]:
     for text in read_texts(value, "Action"):
         prefix, _, name = text.lower().partition(":")
         if text == "*":
             name = "*"
-        elif prefix != "s3" or not any(matches_pattern(name, known) for known in _KNOWN_ACTIONS):
+        elif prefix != "s3" or not any(matches_pattern(name, known) for known in names):
             raise PolicyError(f"The policy has an unknown Action: {text!r}.")
         yield name
 
 
-def _resources(value: Any, bucket: str, with_variables: bool) -> Iterable[str]:
+def _resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable[str]:
     for text in read_texts(value, "Resource"):
         pattern = "*" if text == "*" else text.removeprefix(_ARN)
         name = pattern.partition("/")[0]
-        if (pattern == text and text != "*") or not matches_pattern(name, bucket):
+        is_arn = pattern != text or text == "*"
+        if bucket is None:
+            if not is_arn or not name:
+                raise PolicyError(f"The Resource {text!r} must begin with {_ARN}BUCKET.")
+        elif not is_arn or not matches_pattern(name, bucket):
             raise PolicyError(f"The Resource {text!r} is not in the bucket {bucket!r}.")
         yield read_text(pattern, with_variables=with_variables)
 

@@ -160,7 +160,7 @@ def parse_conditions(found: Any, *, with_variables: bool = True) -> tuple[Condit
         for key, value in pairs.items():
             wanted = read_texts(_as_texts(value), f"value of {key}")
             texts = tuple(read_text(text, with_variables=with_variables) for text in wanted)
-            conditions.append(_condition(operator, _key(key), texts))
+            conditions.append(_condition(operator, read_key(key), texts))
     return tuple(conditions)
 
 
@@ -194,7 +194,7 @@ def _presence(key: str, wanted: tuple[str, ...]) -> Condition:
     return Condition(key, ("",), lambda _, value: not must_lack, holds_without=must_lack)
 
 
-def _key(text: str) -> str:
+def read_key(text: str) -> str:
     """Return a condition key in the form in which it is looked up."""
     low = text.lower()
     for beginning in KEYS_OF_TAGS:
@@ -237,7 +237,7 @@ def read_text(text: str, *, with_variables: bool) -> str:
     if not with_variables:
         return without_variables(text)
     try:
-        return read_variables(text, _key)
+        return read_variables(text, read_key)
     except ValueError:
         raise PolicyError(f"The policy has a variable that is not complete: {text!r}.") from None
 

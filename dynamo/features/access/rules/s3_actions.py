@@ -7,11 +7,12 @@ permissions" in the AWS documentation.
 
 from __future__ import annotations
 
-from typing import Literal, get_args
+from typing import TYPE_CHECKING, Literal, get_args
 
 import attrs
 
-from dynamo.features.access.rules.access_table import Action
+if TYPE_CHECKING:  # The CLI parses policies, and should not load the kernel.
+    from dynamo.features.access.rules.access_table import Action
 
 Permission = Literal["READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL"]
 """The rights that an ACL grants. `FULL_CONTROL` is all the others together."""
@@ -111,6 +112,9 @@ ACTIONS: dict[str, S3Action] = {
     ),
 }
 """The actions that some operation of this store asks for, without the prefix `s3:`."""
+
+ACCOUNT_ACTIONS = ("CreateBucket", "ListAllMyBuckets")
+"""Actions that only an identity policy can name."""
 
 NOT_OFFERED = frozenset(
     (

@@ -1,4 +1,4 @@
-"""The verbs `dynamo key make`, `allow`, `disallow`, `rotate`, `rm` and `ls`."""
+"""The subcommands `dynamo key make`, `allow`, `disallow`, `rotate`, `rm` and `ls`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, read_piped, store_login
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.option_types import DURATION
@@ -21,14 +21,11 @@ from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
 from dynamo.features.access.verbs.key_import import import_keys
+from dynamo.features.access.verbs.key_lookup import ALL, Json, describe_grants, fetch_keys, find_key
+from dynamo.features.access.verbs.key_policy import check, policy
 from dynamo.text.keys import join_key
 from dynamo.text.moments import read_deadline
 from dynamo.text.phrases import moment, names, printable, span
-
-Json = Mapping[str, Any]
-
-ALL = "*"
-"""Stands for all buckets, unless one has this name."""
 
 RIGHTS = {
     "read": "Read and list the files in this bucket, or only those whose names begin so. "
@@ -66,10 +63,12 @@ with_secret = click.option(
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Make, rotate and revoke access keys, and give them rights."""
+    """Manage access keys and their permissions."""
 
 
 command.add_command(import_keys)
+command.add_command(policy)
+command.add_command(check)
 
 
 def _read_end(text: str, now: float) -> str:
@@ -121,7 +120,7 @@ def make(
         raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
         with suppress(Failure):  # The secret must be shown in any case.
-            made |= _find(client, made["id"])
+            made |= find_key(client, made["id"])
         click.echo(json.dumps(made, ensure_ascii=False))
     else:
         _show(made, is_chosen=secret is not None)
@@ -145,7 +144,9 @@ def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[S
     for place in places:
         if place.bucket != ALL:
             client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
-    others = [key["id"] for key in _list(client) if key["name"] == name and key["id"] != key_id]
+    others = [
+        key["id"] for key in fetch_keys(client) if key["name"] == name and key["id"] != key_id
+    ]
     if name and others:
         click.echo(
             f"The name {printable(name)} is also that of {printable(names(others))}, so commands "
@@ -186,7 +187,7 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     are refused at once.
     """
     client = session.client()
-    found, when = _find(client, key), f"after {span(overlap)}" if overlap else "at once"
+    found, when = find_key(client, key), f"after {span(overlap)}" if overlap else "at once"
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(found)}? Its old secret is refused {when}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
@@ -208,12 +209,15 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
 @with_rights
 @with_cluster
 def allow(session: Session, key: str, **rights: tuple[str]) -> None:
-    """Give a key more rights. KEY is its name or its id."""
+    """Grant permissions to a key. KEY is its name or its id."""
     wanted = list(_read_rights(rights))
     if not wanted:
         raise click.UsageError("Say which right, such as --read photos.")
     client = session.client()
-    _allow(client, _find(client, key)["id"], wanted)
+    found = find_key(client, key)
+    _allow(client, found["id"], wanted)
+    if found.get("policy"):
+        click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
 
 
 @command.command("disallow")
@@ -221,19 +225,21 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
 @click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
 @with_cluster
 def disallow(session: Session, key: str, place: str) -> None:
-    """Take away a key's rights in a bucket.
+    """Remove a key's grants in a bucket.
 
     With a prefix, only those for this prefix. '*' takes away those that cover all buckets.
     """
     client, where = session.client(), read_path(place)
     query = {"prefix": where.key} if where.key else None
-    key_id = _find(client, key)["id"]
+    key_id = find_key(client, key)["id"]
     client.ask("DELETE", _path_of_rights(client, where.bucket, key_id), query)
     # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
-    now = _find(client, key_id)
+    now = find_key(client, key_id)
     left = [right for right in now["rights"] if right["bucket"] == where.bucket]
-    if rights := ", ".join(_rights_as_text({**now, "rights": left, "create_buckets": False})):
+    if rights := ", ".join(describe_grants({**now, "rights": left, "create_buckets": False})):
         click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
+    if now.get("policy"):
+        click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
 
 
 @command.command("rm")
@@ -241,9 +247,9 @@ def disallow(session: Session, key: str, place: str) -> None:
 @with_yes
 @with_cluster
 def revoke(session: Session, key: str, yes: bool) -> None:
-    """Revoke a key for good. KEY is its name or its id."""
+    """Revoke a key permanently. KEY is its name or its id."""
     client = session.client()
-    found = _find(client, key)
+    found = find_key(client, key)
     confirm(f"Revoke the key {_name_and_id(found)}? Its clients are then refused.", yes)
     # It was there a moment ago. So if it is gone now, an earlier try has revoked it.
     answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
@@ -260,7 +266,7 @@ def revoke(session: Session, key: str, yes: bool) -> None:
 @command.command("ls")
 @with_cluster
 def listed(session: Session) -> None:
-    """List all keys and their rights."""
+    """List all keys and their permissions."""
     answer = session.client().ask("GET", "/v1/keys")
     if session.as_json:
         session.print_answer(answer)
@@ -275,21 +281,19 @@ def listed(session: Session) -> None:
             key["name"],
             key["id"],
             "never" if key["expires"] is None else moment(key["expires"], now),
-            ", ".join(_rights_as_text(key)) or "none",
+            _summarize(key),
         )
         for key in keys
     ]
     print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
 
 
-def _rights_as_text(key: Json) -> Iterable[str]:
-    """Yield a few words for each thing that a key may do."""
-    for right in key.get("in_all_buckets", ()):
-        yield f"{right['right']} {ALL}/{right['prefix'] or ''}"
-    for right in key["rights"]:
-        yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"
-    if key["create_buckets"]:
-        yield "make buckets"
+def _summarize(key: Json) -> str:
+    if key.get("disabled"):
+        return "disabled"
+    documents = key["policy"]["documents"] if key.get("policy") else ()
+    policies = [f"policy {name}".strip() for name in documents]
+    return ", ".join((*describe_grants(key), *policies)) or "none"
 
 
 def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
@@ -315,23 +319,6 @@ def _path_of_rights(client: NodeClient, bucket: str, key_id: str) -> str:
     if bucket == ALL and client.ask("GET", path, accept=(404,)).status == 404:
         return f"/v1/keys/{quoted(key_id)}/rights"
     return f"{path}/keys/{quoted(key_id)}"
-
-
-def _list(client: NodeClient) -> list[Json]:
-    keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
-    return keys
-
-
-def _find(client: NodeClient, text: str) -> Json:
-    """Return the key with this name or id. Raise `Failure` unless there is exactly one."""
-    keys = _list(client)
-    found = [key for key in keys if text == key["id"]] or [k for k in keys if text == k["name"]]
-    if not found:
-        raise Failure(f"There is no key {printable(text)}.", NOT_THERE)
-    if len(found) > 1:
-        ids = names([key["id"] for key in found])
-        raise Failure(f"Several keys have the name {printable(text)}: {ids}. Give the id of one.")
-    return found[0]
 
 
 def _name_and_id(key: Json) -> str:

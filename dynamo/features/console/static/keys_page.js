@@ -4,6 +4,7 @@ import {get} from "./api.js";
 import {redraw} from "./drawing.js";
 import {day, names} from "./format.js";
 import {askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
+import {keyPolicy} from "./key_policy.js";
 import {keyRights} from "./key_rights.js";
 
 export const title = "Keys";
@@ -53,7 +54,7 @@ const empty = () => html`<section class="card empty"><p><b>There are no keys yet
   <p class="dim">People and programs need one to store and read files. Each key opens only the buckets that you choose.</p></section>`;
 
 const table = (keys, open) => html`<table class="key-list">
-  <thead><tr><th>Name</th><th>May</th><th class="wide">Ends</th></tr></thead>
+  <thead><tr><th>Name</th><th>Permissions</th><th class="wide">Expires</th></tr></thead>
   <tbody>${keys.map(key => html`<tr class=${key.id === open ? "chosen" : ""}>
     <th scope="row"><a href=${`#/keys/${encodeURIComponent(key.id)}`}>${key.name || "(no name)"}</a><code class="dim">${key.id}</code></th>
     <td>${sumUp(key)}</td><td class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
@@ -64,7 +65,8 @@ const isOver = ({expires}) => expires !== null && Date.parse(expires) < Date.now
 const ends = key => (key.expires === null ? "never" : isOver(key) ? `ended ${day(key.expires)}` : day(key.expires));
 
 /** Return what a key may do, in a few words. */
-function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes}) {
+function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, policy, disabled}) {
+  if (disabled) return html`<span class="warn">disabled by an import</span>`;
   const held = new Map();
   for (const {bucket, prefix, right} of [...everywhere.map(each => ({...each, bucket: "all buckets"})), ...rights]) {
     const place = prefix ? `${bucket}/${prefix}` : bucket;
@@ -76,6 +78,7 @@ function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes}) {
     return places.length ? [`${verb} ${names(places, 4)}`] : [];
   });
   if (makes) said.push("makes buckets");
+  if (policy) said.push(said.length ? "subject to its policy" : "what its policy allows");
   return said.length ? said.join(", ") : html`<span class="dim">nothing yet</span>`;
 }
 
@@ -89,9 +92,10 @@ function details(key) {
     <div class="row"><h2 id="key" class="wrap" tabindex="-1">${key.name || "(no name)"}</h2>
       <a class="button quiet close" href="#/keys" aria-label="Close the key">✕</a></div>
     <dl class="facts"><div><dt>Key</dt><dd><code>${key.id}</code></dd></div>
-      <div><dt>Makes buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : "no"}</dd></div>
-      <div><dt>Ends</dt><dd>${ends(key)}</dd></div></dl>
+      <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
+      <div><dt>Expires</dt><dd>${ends(key)}</dd></div></dl>
     ${keyRights(key, known.buckets ?? [], read)}
+    ${keyPolicy(key, read)}
     <div class="links"><button @click=${() => askToRotate(key)}>New secret…</button><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>
   </section>`;
 }

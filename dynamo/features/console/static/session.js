@@ -120,7 +120,7 @@ export function logOut(reason = "") {
 export const seesCluster = () => session.client === "everybody" || session.hasToken;
 
 /** Return true if the visitor may make buckets. */
-export const mayMakeBuckets = () => seesCluster() || (session.key?.create_buckets ?? false);
+export const mayMakeBuckets = () => seesCluster() || Boolean(session.key?.create_buckets || session.key?.policy);
 
 /**
  * Return false if the visitor can certainly not do this with a file. `right` is "read" or "write". A
@@ -129,7 +129,7 @@ export const mayMakeBuckets = () => seesCluster() || (session.key?.create_bucket
 export function may(right, bucket, name = "") {
   if (session.client !== "key") return session.client === "everybody" || (right === "read" && session.client === "nobody");
   const rights = rightsIn(bucket);
-  return !rights.length || rights.some(found => [right, "owner"].includes(found.right) && name.startsWith(found.prefix ?? ""));
+  return !rights.length || Boolean(session.key.policy) || rights.some(found => [right, "owner"].includes(found.right) && name.startsWith(found.prefix ?? ""));
 }
 
 /** Return true if the visitor may change a bucket's properties and rights. */

@@ -70,6 +70,8 @@ async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
 
 def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[str, str]:
     """Return the documents that the headers of a new bucket ask for, by name."""
+    if call.access.ignores_acl_headers:
+        return {}
     found = {}
     ownership = call.header("x-amz-object-ownership")
     if ownership is not None:
@@ -143,7 +145,7 @@ def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
     There is none if the object belongs to the owner of the bucket alone.
     """
     owner = call.access.owner_of_upload(call.bucket, call.key)
-    if owner is None and not has_acl_headers(call):
+    if owner is None and (not has_acl_headers(call) or call.access.ignores_acl_headers):
         return {}
     rules, bucket_owner = rules_of(bucket), bucket.properties.owner
     if call.header(CANNED) == _OWNERS_ONLY and rules.ownership == "BucketOwnerPreferred":

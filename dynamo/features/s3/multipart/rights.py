@@ -50,4 +50,4 @@ async def require_going_on(
 
 
 def _has_policy(call: S3Call) -> bool:
-    return bool(call.known_bucket.properties.document(POLICY))
+    return call.access.has_policy or bool(call.known_bucket.properties.document(POLICY))

@@ -54,7 +54,7 @@ from dynamo.kernel.model.bucket import (
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
-from dynamo.kernel.model.formats.entries import CONTESTED, bucket_id_of_right
+from dynamo.kernel.model.formats.entries import CONTESTED, KEY_MARK, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -426,9 +426,10 @@ class BucketCoordinator:
             changed = state.change(state.stamp if wanted == before else stamp, wanted)
             return _remember(changed, attempt, stamp)
 
-        if not known.is_entry:
+        # The secret and the policy of a key share an entry. One change must not undo the other.
+        if not known.is_entry or known.name.startswith(KEY_MARK):
             return await self._change_by_ballot(known, derive, until, client_left)
-        # An entry is replaced as a whole, so the later of two changes may simply win.
+        # Other entries are replaced as a whole, so the later of two changes may simply win.
         wanted = await derive(known, self._stamp(known))
         await self.register.publish(wanted, until)
         return wanted

@@ -1,0 +1,242 @@
+"""The admin API for setting, checking and importing identity policies."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Annotated, Any
+
+import attrs
+import msgspec
+
+from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, NotOffered
+from dynamo.features.access.condition_values import context_value
+from dynamo.features.access.gate import AccessGate
+from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
+from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
+from dynamo.features.access.keys_api import KEY_ID, read_end_ms
+from dynamo.features.access.rights import StoredRights, stored_rights
+from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
+from dynamo.features.access.rules.decision import Access, Decision, decide, decide_listing
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.identity_policy import KEY_POLICY_BYTES_MAX
+from dynamo.features.access.rules.policy_conditions import KEYS_OF_TAGS, PolicyError, read_key
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
+from dynamo.http.browser_guard import require_json
+from dynamo.http.description import Returned, describe
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.names import check_bucket, check_key, decode_path
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.text.text import BadText, decode_text
+
+_ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | {
+    "read": "GetObject",
+    "write": "PutObject",
+    "delete": "DeleteObject",
+    "list": "ListBucket",
+}
+_APPLIED = Returned(None, "All nodes that are up apply the change.")
+
+
+class _PolicyDocument(msgspec.Struct, rename="pascal"):
+    """An IAM policy. Its statements have no Principal."""
+
+    statement: list[dict[str, Any]]
+    version: str = "2008-10-17"
+    """Policy variables need 2012-10-17."""
+
+
+class _AccessCheck(msgspec.Struct, forbid_unknown_fields=True):
+    action: str
+    """An S3 action such as `s3:GetObject`, or `read`, `write`, `delete` or `list`."""
+
+    bucket: str = ""
+    key: str = ""
+    """The object key, or the prefix of a listing."""
+
+    context: dict[str, str] = {}
+    """Values of condition keys, such as `aws:SourceIp`."""
+
+
+class _CheckResult(msgspec.Struct):
+    """The decision about a request."""
+
+    allowed: bool
+    reason: str
+    """The deciding statement, grant or ACL."""
+
+    missing_context: list[str]
+    """Condition keys that a policy has asked for, and that had no value."""
+
+
+class _KeyImport(msgspec.Struct, forbid_unknown_fields=True):
+    secret: str
+    user: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
+    """The MinIO user that this key is, or belongs to."""
+
+    policies: dict[str, str]
+    """The JSON texts of the policies of the user and its groups, by name."""
+
+    session_policy: str = ""
+    expires: str | None = None
+
+
+class _KeyDisabling(msgspec.Struct, forbid_unknown_fields=True):
+    secret: str | None = None
+    """Identifies a key that is not marked as imported."""
+
+
+@attrs.define(eq=False)
+class PoliciesApi:
+    """The routes for identity policies. `wall_clock()` returns seconds since the epoch."""
+
+    keys: AccessKeys
+    gate: AccessGate | None
+    """None on a node with `access: open`."""
+
+    wall_clock: Callable[[], float]
+
+    app = ApiRoutes()
+
+    @app.route("/v1/keys/<key_id>/policy", methods=["PUT"])
+    @describe(
+        "Keys",
+        path=KEY_ID,
+        body=_PolicyDocument,
+        answers={204: _APPLIED},
+        errors=(NoSuchKey, NotOffered, PolicyError),
+    )
+    async def set_key_policy(self, request: Request, key_id: str) -> Answer:
+        """Replace the identity policy of an access key."""
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        data = await read_small(request, POLICY_BYTES_MAX, "policy")
+        request.access.confirm()
+        require_json(request.head.fields)
+        try:
+            policy = KeyPolicy((("", decode_text(data)),))
+        except BadText as error:
+            raise PolicyError(f"The policy {error}.") from None
+        await self.keys.set_policy(decode_path(key_id.encode()), policy)
+        return Answer(204, [])
+
+    @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
+    @describe("Keys", path=KEY_ID, answers={204: _APPLIED}, errors=(NoSuchKey,))
+    async def remove_key_policy(self, request: Request, key_id: str) -> Answer:
+        """Remove the identity policy of an access key. Its grants stay."""
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        await self.keys.set_policy(decode_path(key_id.encode()), None)
+        return Answer(204, [])
+
+    @app.route("/v1/keys/<key_id>/import", methods=["PUT"])
+    @describe(
+        "Keys",
+        path=KEY_ID,
+        body=_KeyImport,
+        answers={200: ImportResult},
+        errors=(KeyExists, NotOffered, PolicyError),
+    )
+    async def import_minio_key(self, request: Request, key_id: str) -> Answer:
+        """Create or update a key that is enabled in MinIO. Changes made here are kept."""
+        sent = await read_json(request, _KeyImport, 2 * KEY_POLICY_BYTES_MAX)
+        expires_ms = None if sent.expires is None else read_end_ms(sent.expires, self.wall_clock())
+        policy = KeyPolicy(tuple(sorted(sent.policies.items())), sent.session_policy, sent.user)
+        wanted = NewKey(decode_path(key_id.encode()), sent.secret)
+        return json_answer(await import_key(self.keys, wanted, expires_ms, policy))
+
+    @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
+    @describe(
+        "Keys",
+        path=KEY_ID,
+        body=_KeyDisabling,
+        answers={204: _APPLIED},
+        errors=(KeyExists, NoSuchKey, NotOffered),
+    )
+    async def disable_minio_key(self, request: Request, key_id: str) -> Answer:
+        """Disable an imported key until it is imported again."""
+        sent = await read_json(request, _KeyDisabling)
+        await disable_key(self.keys, decode_path(key_id.encode()), sent.secret)
+        return Answer(204, [])
+
+    @app.route("/v1/keys/<key_id>/check", methods=["POST"])
+    @describe(
+        "Keys",
+        path=KEY_ID,
+        body=_AccessCheck,
+        answers={200: _CheckResult},
+        errors=(NoSuchKey, NoSuchBucket, PolicyError),
+    )
+    async def check_access(self, request: Request, key_id: str) -> Answer:
+        """Tell whether a request of an access key would be allowed, and why."""
+        asked, holder = await read_json(request, _AccessCheck), decode_path(key_id.encode())
+        request.audit_note = AuditNote(target=holder, is_change=False)
+        action, missing = _read_action(asked), set[str]()
+        if holder not in self.keys.table.keys:
+            raise NoSuchKey(holder)
+        found = await self._decide(holder, action, asked, missing)
+        return json_answer(_CheckResult(found.is_allowed, found.reason, sorted(missing)))
+
+    async def _decide(
+        self, key_id: str, action: str, asked: _AccessCheck, missing: set[str]
+    ) -> Decision:
+        """Decide as the gate would. Add the condition keys without a value to `missing`."""
+        if self.gate is None:
+            return Decision(True, "`access: open`, with which this node checks no permissions")
+        now = self.wall_clock()
+        try:
+            self.keys.secrets_of(key_id, now)
+        except AccessDenied as error:
+            state = "has expired" if error.code == "key_expired" else "is disabled"
+            return Decision(False, f"the state of the key, which {state}")
+        bucket, stored = Bucket(asked.bucket), list[StoredRights | None]()
+        if action in ACTIONS:
+            bucket = await self.gate.coordinator.find_bucket(asked.bucket)
+            if ACTIONS[action].kind != "bucket":
+                with suppress(NoSuchFile):
+                    stored += map(stored_rights, await self.gate.find_file(bucket.name, asked.key))
+        given = {"s3:prefix": asked.key} if asked.key and action.startswith("ListBucket") else {}
+        of_object = stored[0] if stored and ACTIONS[action].kind == "object" else None
+        if of_object is not None:
+            given |= {KEYS_OF_TAGS[0] + name: value for name, value in of_object.tags.items()}
+        given |= {read_key(name): value for name, value in asked.context.items()}
+
+        def values(name: str) -> Iterable[str]:
+            value = given.get(name, context_value(name, key_id, bucket.properties.owner, now))
+            if value is None:
+                missing.add(name)
+            return () if value is None else (value,)
+
+        access = Access(
+            bucket=bucket,
+            key_id=key_id,
+            action=action,
+            key=asked.key,
+            values=values,
+            operation=action,
+            stored=None if of_object is None else of_object.acl,
+            is_key_free=all(each and each.acl and each.acl.owner == key_id for each in stored),
+        )
+        if action == "ListAllMyBuckets":
+            return decide_listing(self.keys.table, access, self.gate.buckets.live.values())
+        return decide(self.keys.table, access)
+
+
+def _read_action(asked: _AccessCheck) -> str:
+    """Return the action of a check. Raise `BadRequest` if it does not fit the path."""
+    action = _ACTION_NAMES.get(asked.action.lower().removeprefix("s3:"))
+    if action is None:
+        why = f"{asked.action[:60]!r} is not an action. Use one such as s3:GetObject."
+        raise BadRequest("bad_parameter", why)
+    if action != "ListAllMyBuckets":
+        check_bucket(asked.bucket)
+    if action in ACTIONS and ACTIONS[action].kind != "bucket":
+        if not asked.key:
+            raise BadRequest("bad_parameter", f"s3:{action} needs an object, as in BUCKET/FILE.")
+        check_key(asked.key)
+    return action

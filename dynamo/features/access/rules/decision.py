@@ -1,0 +1,340 @@
+"""`decide` authorizes every request of an access key or an anonymous client, on all ports.
+
+A `Deny` in the key's policy or in the bucket policy wins. Otherwise one of these must allow the
+request: a grant, the key's policy, the bucket policy, the property `public`, or an ACL.
+
+A key that is allowed by a grant or by its own policy acts for the bucket owner, who owns its
+uploads. A client that only the bucket policy or an ACL allows owns its uploads, as on AWS, and the
+bucket owner can delete but not read them. `BucketOwnerEnforced` turns this and all ACLs off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.acl import Acl
+from dynamo.features.access.rules.bucket_policy import PolicyQuestion, Scope, Statement
+from dynamo.features.access.rules.bucket_rules import ACL, BucketRules, rules_of
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.identity_policy import (
+    SILENT,
+    PolicyResult,
+    denies_everything,
+    evaluate,
+)
+from dynamo.features.access.rules.minio_rules import FORCE_DELETE
+from dynamo.features.access.rules.patterns import Values
+from dynamo.features.access.rules.s3_actions import ACTIONS, S3Action
+from dynamo.kernel.model.bucket import Bucket
+
+_OF_POLICIES = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
+"""Actions that a bucket policy cannot deny to the owner, who must be able to correct it."""
+
+
+class Access(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to authorize."""
+
+    bucket: Bucket
+    """It need not exist. Its name is "" if the request is not about a bucket."""
+
+    key_id: str | None
+    """The client's access key, None for an anonymous client."""
+
+    action: str
+    """A name in `s3_actions.ACTIONS` or in `_SPECIAL`."""
+
+    key: str
+    """The object key, or a prefix."""
+
+    values: Values
+    """Returns the values of condition keys."""
+
+    operation: str = ""
+    """The main action of the S3 operation that needs this one, "" on the API port."""
+
+    scope: Scope = "one"
+    """The objects with the prefix `key` for which an identity policy must allow the action."""
+
+    stored: Acl | None = None
+    """The object's ACL. None if there is no object, or only the bucket owner has access."""
+
+    is_own_upload: bool = False
+    """True if the client is uploading the object and will own it."""
+
+    is_key_free: bool = False
+    """True if a read has shown that the key has no object, or one that the client owns."""
+
+
+class Decision(NamedTuple):
+    """The result of an authorization."""
+
+    is_allowed: bool
+    reason: str
+    """Completes "Allowed by" or "Denied by"."""
+
+
+_BY_GRANT = Decision(True, "a grant or the ownership of the bucket")
+_BY_ACL = Decision(True, "an ACL")
+_ANY_KEY = Decision(True, "default, as for every access key")
+_NO_PERMISSION = Decision(False, "default, because no grant, statement or ACL allows it")
+
+
+def decide(table: AccessTable, access: Access) -> Decision:
+    """Return whether a request is allowed, and why."""
+    if special := _SPECIAL.get(access.action):
+        return special(table, access)
+    own = _ask_key(table, access)
+    if own.verdict == "deny":
+        return _decision(own)
+    if not access.bucket.is_there:
+        return _decide_without_bucket(table, access, own)
+    return _decide_in_bucket(table, access, own)
+
+
+def decide_listing(table: AccessTable, access: Access, buckets: Iterable[Bucket]) -> Decision:
+    """Decide about `ListAllMyBuckets`. MinIO also allows it to a key that sees any bucket."""
+    found = decide(table, replace(access, bucket=Bucket("")))
+    if found.is_allowed or not is_imported(table, access.key_id):
+        return found
+    seen = (decide(table, replace(access, action="SeeBucket", bucket=each)) for each in buckets)
+    return next((each for each in seen if each.is_allowed), found)
+
+
+def _decide_without_bucket(table: AccessTable, access: Access, own: PolicyResult) -> Decision:
+    """Decide whether the client may learn that a bucket is missing, or configure a new one."""
+    if own is not SILENT:
+        return _decision(own)
+    if table.has_right(access.key_id, access.bucket, ACTIONS[access.action].need, access.key):
+        return _BY_GRANT
+    if policy_of(table, access.key_id) is None:
+        return _ANY_KEY if access.key_id or access.operation else _NO_PERMISSION
+    return _BY_GRANT if owns_new_buckets(table, access.key_id) else _NO_PERMISSION
+
+
+def _decide_in_bucket(table: AccessTable, access: Access, own: PolicyResult) -> Decision:
+    action, bucket, key_id = ACTIONS[access.action], access.bucket, access.key_id
+    rules = rules_of(bucket)
+    if not rules.is_readable:
+        if table.has_right(key_id, bucket, "configure"):
+            return _BY_GRANT
+        return Decision(False, "the bucket's settings, which this release cannot read")
+    has_grant = table.has_right(key_id, bucket, action.need, access.key)
+    statement = None if rules.policy is None else rules.policy.find(_question(access, "one"))
+    is_exempt = has_grant and access.action in _OF_POLICIES
+    if statement is not None and statement.effect == "deny" and not is_exempt:
+        return Decision(False, f"{statement.label} of the bucket policy")
+    if access.is_own_upload:
+        return _BY_ACL
+    if action.kind == "object" and access.stored is not None and rules.has_acls:
+        if _is_allowed_by_acl(access.stored, rules, action, key_id):
+            return _BY_ACL
+        if access.stored.owner != bucket.properties.owner:
+            return Decision(False, "the ACL of the object, which belongs to another key")
+    if own.verdict == "allow":
+        return _decision(own)
+    return _BY_GRANT if has_grant else _decide_for_guest(table, access, rules, statement)
+
+
+def _decide_for_guest(
+    table: AccessTable, access: Access, rules: BucketRules, allowing: Statement | None
+) -> Decision:
+    """Decide for a client without a permission of its own."""
+    action, is_restricted = ACTIONS[access.action], rules.block.restrict_public_buckets
+    if is_imported(table, access.key_id) and not (
+        rules.policy is not None and access.key_id in rules.policy.key_ids
+    ):
+        return _NO_PERMISSION  # In MinIO, public access is for anonymous clients only.
+    if allowing is not None and not (is_restricted and rules.has_public_policy):
+        return Decision(True, f"{allowing.label} of the bucket policy")
+    if not is_restricted and table.is_public(access.bucket, action.need):
+        return Decision(True, "the bucket's property `public`")
+    if action.kind == "object" or not rules.has_acls:
+        return _NO_PERMISSION
+    if action.replaces and not access.is_key_free:
+        return _NO_PERMISSION
+    is_allowed = _is_allowed_by_acl(rules.acl, rules, action, access.key_id)
+    return _BY_ACL if is_allowed else _NO_PERMISSION
+
+
+def _connect(table: AccessTable, access: Access) -> Decision:
+    """Refuse a key that can do nothing before its request is read."""
+    policy = policy_of(table, access.key_id)
+    is_refused = policy is not None and denies_everything(policy)
+    return Decision(False, "the key's policy") if is_refused else _ANY_KEY
+
+
+def _create_bucket(table: AccessTable, access: Access) -> Decision:
+    own = _ask_key(table, access)
+    if own is SILENT and owns_new_buckets(table, access.key_id):
+        return Decision(True, "the key's permission to create buckets")
+    return _decision(own)
+
+
+def _find_name_taken(table: AccessTable, access: Access) -> Decision:
+    """Decide whether a request to create a bucket may learn that it exists."""
+    own = _ask_key(table, replace(access, action="CreateBucket"))
+    return _ANY_KEY if own is SILENT and not is_imported(table, access.key_id) else _decision(own)
+
+
+def _list_buckets(table: AccessTable, access: Access) -> Decision:
+    """Decide about the request for a listing. `SeeBucket` filters its content."""
+    own = _ask_key(table, access)
+    is_default = own is SILENT and access.key_id and not is_imported(table, access.key_id)
+    return _ANY_KEY if is_default else _decision(own)
+
+
+def _see_bucket(table: AccessTable, access: Access) -> Decision:
+    """Decide whether a bucket appears in listings, and shows its properties."""
+    key_id, bucket = access.key_id, access.bucket
+    is_public = not access.operation and bucket.properties.public == "list"
+    has_grant = is_public or (key_id is not None and table.has_any_right(key_id, bucket))
+    if policy_of(table, key_id) is None:
+        return _BY_GRANT if has_grant else _NO_PERMISSION
+    listed = _ask_key(table, replace(access, action="ListAllMyBuckets", bucket=Bucket("")))
+    if listed.verdict == "allow":
+        return _decision(listed)
+    top = {"s3:prefix": ("",), "s3:delimiter": ("/",)}
+    at_top = replace(access, values=lambda name: top.get(name) or access.values(name))
+    uses = [replace(at_top, action=name) for name in ("ListBucket", "GetBucketLocation")]
+    if not is_imported(table, key_id):
+        uses += [replace(access, action=name, scope="some") for name in ("GetObject", "PutObject")]
+    return _allow_any(table, uses, has_grant=has_grant)
+
+
+def _store_something(table: AccessTable, access: Access) -> Decision:
+    """Decide whether a form may send its file before the file's name."""
+    has_grant = access.key_id is not None and table.can_write(access.key_id, access.bucket)
+    use = replace(access, action="PutObject", scope="some")
+    return _allow_any(table, [use], has_grant=has_grant)
+
+
+def _allow_any(table: AccessTable, uses: list[Access], *, has_grant: bool) -> Decision:
+    for use in uses:
+        own = _ask_key(table, use)
+        if own.verdict == "allow":
+            return _decision(own)
+        if own is SILENT and has_grant:
+            return _BY_GRANT
+    return _NO_PERMISSION
+
+
+def _manage_grants(table: AccessTable, access: Access) -> Decision:
+    """A key's policy can deny this but not allow it, or the key could make itself an owner."""
+    asked = replace(access, action="PutBucketPolicy")
+    found = decide(table, asked)
+    if found.is_allowed and access.bucket.is_there:
+        return _decide_in_bucket(table, asked, SILENT)
+    return found
+
+
+def _force_delete(table: AccessTable, access: Access) -> Decision:
+    """Decide about deleting a bucket with its objects. S3 only deletes empty buckets."""
+    found = decide(table, replace(access, action="DeleteBucket"))
+    if not found.is_allowed or policy_of(table, access.key_id) is None:
+        return found
+    if is_imported(table, access.key_id):
+        has_grant = table.has_right(access.key_id, access.bucket, "configure")
+        found = _allow_any(table, [access], has_grant=has_grant)
+    for action in ("DeleteObject", "DeleteObjectVersion"):
+        if found.is_allowed:
+            found = decide(table, replace(access, action=action, key="", scope="all"))
+    return found
+
+
+_SPECIAL: dict[str, Callable[[AccessTable, Access], Decision]] = {
+    "Connect": _connect,
+    "CreateBucket": _create_bucket,
+    "FindNameTaken": _find_name_taken,
+    "ListAllMyBuckets": _list_buckets,
+    "SeeBucket": _see_bucket,
+    "StoreSomething": _store_something,
+    "ManageGrants": _manage_grants,
+    FORCE_DELETE: _force_delete,
+}
+"""The actions that bucket policies have no name for."""
+
+
+def policy_of(table: AccessTable, key_id: str | None) -> KeyPolicy | None:
+    """Return the identity policy of a key, if it has one."""
+    key = table.keys.get(key_id or "")
+    return None if key is None else key.policy
+
+
+def is_imported(table: AccessTable, key_id: str | None) -> bool:
+    """Return True if MinIO's rules apply to a key."""
+    policy = policy_of(table, key_id)
+    return policy is not None and bool(policy.minio_user)
+
+
+def owns_new_buckets(table: AccessTable, key_id: str | None) -> bool:
+    """Return True if a key owns the buckets that it creates.
+
+    `s3:CreateBucket` in a policy is not enough, because an owner has every other permission too.
+    """
+    key = table.keys.get(key_id or "")
+    return key is not None and key.create_buckets
+
+
+def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key: str) -> bool:
+    """Return True if the bucket's ACL lets a client without a grant write.
+
+    For such a client, `Access.is_key_free` matters.
+    """
+    if not bucket.properties.document(ACL) or table.has_right(key_id, bucket, "write", key):
+        return False
+    rules = rules_of(bucket)
+    return rules.has_acls and _is_allowed_by_acl(rules.acl, rules, ACTIONS["PutObject"], key_id)
+
+
+def owner_of_upload(table: AccessTable, upload: Access) -> str | None:
+    """Return the access key that will own an uploaded object.
+
+    None stands for the bucket owner. "" stands for an anonymous client, whose uploads belong to the
+    bucket owner too, but who may set their ACL.
+    """
+    bucket, key_id = upload.bucket, upload.key_id
+    if not rules_of(bucket).has_acls or table.has_right(key_id, bucket, "write", upload.key):
+        return None
+    if is_imported(table, key_id) or _ask_key(table, upload).verdict == "allow":
+        return None
+    return key_id or ""
+
+
+def _ask_key(table: AccessTable, access: Access) -> PolicyResult:
+    policy = policy_of(table, access.key_id)
+    if policy is None:
+        return SILENT
+    operation = ACTIONS.get(access.operation)
+    is_about_object = operation is not None and operation.kind != "bucket"
+    if policy.minio_user and is_about_object and access.action == "ListBucket":
+        # To learn that an object is missing, AWS requires ListBucket. MinIO does not.
+        is_copy = access.operation == "PutObject"
+        access = replace(access, action="GetObject" if is_copy else access.operation)
+    return evaluate(policy, _question(access, access.scope))
+
+
+def _question(access: Access, scope: Scope) -> PolicyQuestion:
+    name, resource = access.action, access.bucket.name
+    if action := ACTIONS.get(name):
+        name = action.alias or name
+        if action.kind != "bucket":
+            resource += "/" + access.key
+    return PolicyQuestion(access.key_id, name, resource, access.values, scope, access.operation)
+
+
+def _decision(own: PolicyResult) -> Decision:
+    return _NO_PERMISSION if own is SILENT else Decision(own.verdict == "allow", own.reason)
+
+
+def _is_allowed_by_acl(acl: Acl, rules: BucketRules, action: S3Action, key_id: str | None) -> bool:
+    if key_id is not None and key_id == acl.owner:
+        return True
+    if action.permission is None:
+        return False
+    ignores_groups = rules.block.ignore_public_acls
+    return acl.allows(key_id, action.permission, ignores_groups=ignores_groups)

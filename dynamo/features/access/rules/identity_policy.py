@@ -1,0 +1,96 @@
+"""Evaluates the identity policy of an access key with the statements of `bucket_policy`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.features.access.rules import minio_rules
+from dynamo.features.access.rules.bucket_policy import (
+    Policy,
+    PolicyQuestion,
+    Verdict,
+    parse_identity_policy,
+)
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.text.cache import TextCache
+
+KEY_POLICY_BYTES_MAX = 128 * 1024
+"""Size of all policy documents of one key."""
+
+
+class PolicyResult(NamedTuple):
+    """What an identity policy says about a request, and which statement says so."""
+
+    verdict: Verdict
+    reason: str = ""
+
+
+SILENT = PolicyResult("silent")
+
+
+def validate_policy(policy: KeyPolicy) -> None:
+    """Raise `PolicyError` unless the whole policy can be evaluated."""
+    texts = _texts(policy)
+    if sum(len(text.encode()) for text in texts) > KEY_POLICY_BYTES_MAX:
+        raise PolicyError(f"The policies of a key have at most {KEY_POLICY_BYTES_MAX} bytes.")
+    for text in texts:
+        _parse(policy, text)
+
+
+def denies_everything(policy: KeyPolicy) -> bool:
+    """Return True if no request can be allowed, whatever it names."""
+    try:
+        parsed = [_parse(policy, text) for text in _texts(policy)]
+    except PolicyError:
+        return True
+    return any(statement.denies_everything for each in parsed for statement in each.statements)
+
+
+def evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
+    """Return what a policy says about a request. One that cannot be parsed denies it."""
+    try:
+        if not policy.minio_user:
+            return _evaluate(policy, question)
+        asked = minio_rules.adapt_question(question, policy.minio_user)
+        found = _evaluate(policy, asked)
+        if asked.action == "ListBucketVersions" and found.verdict != "allow":
+            fallback = _evaluate(policy, attrs.evolve(asked, action="ListBucket"))
+            return found if fallback is SILENT else fallback
+        if question.action == "DeleteObjectVersion":
+            of_version = _evaluate(policy, attrs.evolve(asked, action=question.action))
+            return of_version if of_version.verdict == "deny" else found
+        return found
+    except PolicyError:
+        return PolicyResult("deny", "the key's policy, which this release cannot read")
+
+
+def _evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
+    found = SILENT
+    for name, text in policy.documents:
+        if statement := _parse(policy, text).find(question):
+            source = f"policy {name!r}" if name else "the key's policy"
+            found = PolicyResult(statement.effect, f"{statement.label} of {source}")
+            if statement.effect == "deny":
+                return found
+    if policy.session:
+        statement = _parse(policy, policy.session).find(question)
+        if statement is None:
+            return PolicyResult("deny", "the session policy, in which no statement allows it")
+        if statement.effect == "deny":
+            return PolicyResult("deny", f"{statement.label} of the session policy")
+    return found
+
+
+def _texts(policy: KeyPolicy) -> list[str]:
+    return [text for _, text in policy.documents] + ([policy.session] if policy.session else [])
+
+
+def _parse(policy: KeyPolicy, text: str) -> Policy:
+    return _parse_imported(text) if policy.minio_user else _parse_native(text)
+
+
+_parse_native = TextCache(parse_identity_policy)
+_parse_imported = TextCache(minio_rules.parse_minio_policy)

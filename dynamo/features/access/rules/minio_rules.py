@@ -1,0 +1,122 @@
+"""Where MinIO reads a policy differently from AWS. These rules apply to imported keys only.
+
+`tests/clients/test_key_import.py` compares them with a real MinIO.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import attrs
+
+from dynamo.features.access.rules.bucket_policy import (
+    Policy,
+    PolicyQuestion,
+    Statement,
+    parse_document,
+    parse_identity_statement,
+)
+from dynamo.features.access.rules.patterns import matches_pattern
+from dynamo.features.access.rules.policy_conditions import PolicyError, read_texts
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, OF_VERSIONS
+
+FORCE_DELETE = "ForceDeleteBucket"
+"""MinIO's action for deleting a bucket together with its objects."""
+
+_OFFERED = [f"s3:{name}".lower() for name in (*ACTIONS, *ACCOUNT_ACTIONS, FORCE_DELETE)]
+_UNVERSIONED = {new: old for old, new in OF_VERSIONS.items() if "Attributes" not in old}
+_OF_UPLOADS = {"PutObjectTagging": "PutObject", "GetObjectTagging": "GetObject"}
+
+_WITHOUT_ACTION = re.compile(
+    "Acl|Website|PublicAccessBlock|Ownership|Accelerate|Analytics|Logging|RequestPayment|Tiering"
+    "|Inventory|Metrics"
+)
+"""Settings for which MinIO has no action. The permission for the bucket policy governs them."""
+
+_USER_KEYS = ("aws:username", "aws:userid")
+_ALWAYS_PRESENT = ("aws:referer", "aws:useragent")
+_CONDITION_KEYS = frozenset(
+    (
+        *_USER_KEYS,
+        *_ALWAYS_PRESENT,
+        *("aws:sourceip", "aws:securetransport", "aws:currenttime", "aws:epochtime"),
+        *("s3:prefix", "s3:delimiter", "s3:max-keys", "s3:x-amz-storage-class"),
+        *("s3:x-amz-copy-source", "s3:x-amz-metadata-directive", "s3:x-amz-content-sha256"),
+        *("s3:x-amz-server-side-encryption", "s3:x-amz-server-side-encryption-customer-algorithm"),
+    )
+)
+"""The condition keys that have the same value here as in MinIO."""
+
+_OTHER_OPERATOR = re.compile("NumericNotEquals|IfExists|For.*Not")
+"""Operators for which MinIO may treat a missing value differently."""
+
+_OTHER_VARIABLE = re.compile(r"\$\{(?!aws:user(name|id)\})[^}]*\}")
+
+
+def parse_minio_policy(text: str) -> Policy:
+    """Parse a MinIO policy. Raise `PolicyError` if it could mean something else here."""
+    statements = enumerate(parse_document(text)["Statement"], 1)
+    return Policy(tuple(_statement(each, n) for n, each in statements if _concerns_s3(each)))
+
+
+def list_unsupported_actions(text: str) -> list[str]:
+    """Return the actions that a valid policy allows and this store does not have."""
+    return sorted(
+        action
+        for each in parse_document(text)["Statement"]
+        if each.get("Effect") == "Allow" and each.get("Action")
+        for action in read_texts(each["Action"], "Action")
+        if not any(matches_pattern(action.lower(), name) for name in _OFFERED)
+    )
+
+
+def _concerns_s3(statement: Mapping[str, Any]) -> bool:
+    return not statement.get("Action") or bool(_s3_actions(statement["Action"]))
+
+
+def _s3_actions(value: Any) -> list[str]:
+    names = []
+    for text in read_texts(value, "Action"):
+        service, _, name = text.lower().partition(":")
+        if text == "*" or service == "s3":
+            names.append(name or text)
+        elif not name or not service.isalnum():
+            raise PolicyError(f"The Action {text!r} is not supported.")
+    return [*names, "getobject"] if "getobjectversion" in names else names
+
+
+def _statement(found: Mapping[str, Any], number: int) -> Statement:
+    present = {name: value for name, value in found.items() if value}
+    parsed = parse_identity_statement(present, number, _s3_actions, with_variables=True)
+    for operator, pairs in present.get("Condition", {}).items():
+        if _OTHER_OPERATOR.search(operator):
+            raise PolicyError(f"The condition operator {operator} cannot be imported.")
+        for key in pairs:
+            if key.lower() not in _CONDITION_KEYS:
+                raise PolicyError(f"The condition key {key!r} cannot be imported.")
+    if variable := _OTHER_VARIABLE.search(str(present)):
+        raise PolicyError(f"The variable {variable[0]} cannot be imported.")
+    return parsed
+
+
+def adapt_question(question: PolicyQuestion, user: str) -> PolicyQuestion:
+    """Return the question that MinIO asks for the same request of `user`."""
+    action, resource = _UNVERSIONED.get(question.action, question.action), question.resource
+    if question.operation == "PutObject":
+        action = _OF_UPLOADS.get(action, action)
+    if _WITHOUT_ACTION.search(action):
+        action = "GetBucketPolicy" if action.startswith("Get") else "PutBucketPolicy"
+        resource = resource.partition("/")[0]
+    if "/" not in resource:
+        resource += "/"  # So `bucket/*` also matches the bucket itself.
+
+    def values(key: str) -> Iterable[str]:
+        if key in _USER_KEYS:
+            return (user,)
+        return tuple(question.values(key)) or (("",) if key in _ALWAYS_PRESENT else ())
+
+    alias = posixpath.normpath(resource)
+    return attrs.evolve(question, action=action, resource=resource, alias=alias, values=values)

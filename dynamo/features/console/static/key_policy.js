@@ -1,0 +1,44 @@
+// The identity policy of an access key: shown on the Keys page, and edited as JSON.
+import {html, nothing} from "./vendor/lit-html.js";
+import {send} from "./api.js";
+import {openDialog} from "./dialog.js";
+
+const pathOfPolicy = key => `v1/keys/${encodeURIComponent(key.id)}/policy`;
+const indented = text => JSON.stringify(JSON.parse(text), null, 2);
+const EXAMPLE = indented('{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*"}]}');
+
+/** Return the policy section of a key. `changed()` is called after a change. */
+export function keyPolicy(key, changed) {
+  const {documents = {}, session, minio_user: user} = key.policy ?? {};
+  const shown = (title, text) => html`<details ?open=${!user}><summary>${title}</summary><pre class="policy" tabindex="0">${indented(text)}</pre></details>`;
+  return html`<h3>Policy</h3>
+    ${key.policy ? nothing : html`<p class="dim">None. An IAM policy can allow or deny individual actions.</p>`}
+    ${user ? html`<p class="dim">Imported from the MinIO user <bdi>${user}</bdi>.</p>` : nothing}
+    ${Object.entries(documents).map(([name, text]) => shown(name || "JSON", text))}
+    ${session ? shown("Session policy", session) : nothing}
+    <div class="links"><button @click=${() => edit(key, changed)}>${user ? "Replace" : key.policy ? "Edit" : "Set"} policy…</button>
+      ${key.policy ? html`<button @click=${() => remove(key, changed)}>Remove policy…</button>` : nothing}</div>`;
+}
+
+function edit(key, changed) {
+  const current = key.policy?.documents[""];
+  openDialog({
+    title: html`Policy of <bdi>${key.name || key.id}</bdi>`,
+    button: "Save",
+    isWide: true,
+    content: () => html`<p>An Allow adds to the key's grants. A Deny overrides every permission.</p>
+      ${key.policy?.minio_user ? html`<p class="notice">This replaces all imported policies, including a session policy. MinIO's evaluation rules then no longer apply.</p>` : nothing}
+      <label>IAM policy <textarea class="policy" name="policy" rows="16" required autofocus spellcheck="false" placeholder=${EXAMPLE} .defaultValue=${current ? indented(current) : ""}></textarea></label>`,
+    act: ({policy}) => send("PUT", pathOfPolicy(key), {body: policy, headers: {"Content-Type": "application/json"}}).then(changed),
+  });
+}
+
+function remove(key, changed) {
+  openDialog({
+    title: html`Remove the policy of <bdi>${key.name || key.id}</bdi>?`,
+    button: "Remove",
+    isDangerous: true,
+    content: () => html`<p>The key keeps its grants, and the policy's Deny statements no longer restrict them.</p>`,
+    act: () => send("DELETE", pathOfPolicy(key)).then(changed),
+  });
+}
