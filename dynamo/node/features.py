@@ -194,7 +194,11 @@ class Features:
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
         catalog = ClusterCatalog(
-            coordinator, self.encryption.sealing, self.changes, config.cluster.name
+            coordinator,
+            self.encryption.sealing,
+            self.changes,
+            config.cluster.name,
+            self.access.asks_for_keys,
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app

@@ -122,9 +122,9 @@ class BackupApi:
         return _answer(await source.is_readable(wanted))
 
     @app.route("/v1/backup/entries", methods=["POST"])
-    @_described()
+    @_described(Refused("settings_changed", "The access settings changed during the restore."))
     async def restore_entries(self, request: Request) -> Answer:
-        """Add access keys, rights and remotes that the cluster never had."""
+        """Restore access keys, permissions, revocations and remotes."""
         wanted = await _read(request, exchange.EntriesToRestore)
         self.catalog.require_restores()
         return _answer(await self.catalog.restore_entries(wanted))

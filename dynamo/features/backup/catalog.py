@@ -1,7 +1,7 @@
-"""Buckets, keys and rights, out of a cluster and into it.
+"""Reads buckets, keys and permissions for a backup, and stores them for a restore.
 
-Documents and entries are taken as they are, so those of a new feature need no code here. Only what
-names a bucket's id or a position in its feed is made anew.
+Documents and entries are copied verbatim, so those of a new feature need no code here. Only bucket
+ids and feed positions are replaced.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from msgspec.structs import fields, replace
 
 from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, Refused
 from dynamo.features.access.rules.entries import FIRST, key_entry_name, right_of
+from dynamo.features.backup.permissions.stored import RESTORED
+from dynamo.features.backup.permissions.table import PermissionTable, read_permissions
 from dynamo.features.backup.rules.exchange import (
     BucketToFinish,
     BucketToRestore,
@@ -62,7 +64,7 @@ _TARGETS: dict[str, type[Remote | StoredWebhook]] = {
 }
 """The kinds of entries whose content has a `bucket_id`, by the beginnings of their names."""
 
-_LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED)
+_LOCAL_DOCUMENTS = (CLOSING, DELETION, LISTENED, RESTORED)
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
 
 
@@ -74,9 +76,10 @@ class ClusterCatalog:
     sealing: SealingKeys
     feed: Feed
     cluster: str
+    requires_keys: bool
 
     async def read(self) -> Catalog:
-        """Return all that most members know. Raises `QuorumNotMet`."""
+        """Return the catalog from a majority of the members. Raises `QuorumNotMet`."""
         coordinator = self.coordinator
         coordinator.replicas.require_joined()
         states = await coordinator.buckets.register.list_latest(self._deadline())
@@ -104,6 +107,7 @@ class ClusterCatalog:
             entries=tuple(entry for some in entries.values() for entry in some),
             first_key=contents.get(FIRST, b"").decode(),
             sealing_keys=tuple(dict.fromkeys(sealing)),
+            permissions=read_permissions(states, requires_keys=self.requires_keys),
         )
 
     async def find(self, wanted: OfBucket) -> Bucket:
@@ -122,13 +126,24 @@ class ClusterCatalog:
         self.coordinator.buckets.require_version(TWIN_TRIES, "A restore needs release 0.4")
 
     async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
-        """Add sealing keys and entries. One that the cluster has, or has deleted, stays so."""
+        """Add sealing keys and missing entries, and apply changes of permissions."""
         for key in wanted.sealing_keys:
             if len(key) != SEALING_KEY_BYTES:
                 raise BadRequest("bad_body", "This is no key of a cluster.")
             await self.sealing.adopt(key)
         bucket = None if wanted.of is None else await self.find(wanted.of)
-        return [await self._restore_entry(entry, bucket) for entry in wanted.entries]
+        table = PermissionTable(self.coordinator.buckets)
+        if wanted.access is not None:
+            if bucket is None:
+                raise BadRequest("bad_body", "Access settings need a bucket.")
+            await table.change_access(bucket, wanted.access)
+        outcomes = [await self._restore_entry(entry, bucket) for entry in wanted.entries]
+        outcomes += [await table.change_entry(change) for change in wanted.changes]
+        if wanted.former_token:
+            outcomes.append(await table.retire_token(wanted.former_token))
+        if wanted.source is not None:
+            await table.record_source(*wanted.source)
+        return outcomes
 
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
         name, content, buckets = entry.name, entry.content, self.coordinator.buckets
@@ -168,7 +183,7 @@ class ClusterCatalog:
         documents = [each for each in saved.documents if each[0] not in ACTIVE + _LOCAL_DOCUMENTS]
         properties = replace(
             with_fields(BucketProperties(), saved.properties),
-            documents=load_documents((*documents, (RESTORING, 0, "true"))),
+            documents=load_documents((*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))),
             entry=b"",
         )
         if known.is_there:
@@ -194,8 +209,8 @@ class ClusterCatalog:
             texts[NOTIFICATION] = Notification().with_rules(rules, start).encode()
         if mirrors:
             # A decision to overwrite copies was about the old cluster.
-            anew = [replace(each, site="", decision=None, decided_ms=0) for each in mirrors]
-            texts |= replace_mirrors(BucketProperties(), anew, now_ms)
+            reset = [replace(each, site="", decision=None, decided_ms=0) for each in mirrors]
+            texts |= replace_mirrors(BucketProperties(), reset, now_ms)
 
         def edit(present: BucketProperties) -> Mapping[str, str]:
             if not present.document(RESTORING):

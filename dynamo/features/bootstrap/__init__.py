@@ -1,4 +1,5 @@
 """The access key and the buckets that the section `bootstrap` asks for.
 
-`service` makes what is missing. As a `ProblemSource`, it keeps the node from being ready till then.
+`service` creates what is missing, and keeps the node from being ready until then. `rules` has the
+record of bootstrap keys.
 """

@@ -1,8 +1,8 @@
-"""Makes the key and the buckets of the section `bootstrap`, once the node has joined.
+"""Creates the key and the buckets of the section `bootstrap`, once the node has joined.
 
-Each step only creates, so any number of nodes may take it at once, and none undoes what an operator
-has done: a revoked key stays revoked, and a rotated one keeps its secret. A node that knows all of
-them already asks nobody.
+Each step is idempotent, so any number of nodes may take it at once. None undoes an operator's
+change: a revoked key stays revoked, and a rotated one keeps its secret. A former bootstrap key is
+reported but not revoked, because clients or the configuration of another node may still use it.
 """
 
 from __future__ import annotations
@@ -15,17 +15,21 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.errors import BucketExists, DynamoError, NotOffered
+from dynamo.errors import BadRequest, BucketExists, DynamoError, NotOffered
 from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
+from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 
 AGAIN_S = 0.1
 """Seconds from one try to the next."""
+
+log = make_logger()
 
 
 @attrs.define(eq=False)
@@ -64,14 +68,19 @@ class Bootstrap:
                 await self._make_all()
             if self.wanted.key_id:
                 await self._give_right(self.wanted.key_id)
+                await self._record_key(self.wanted.key_id)
         except NotOffered:
             # An upgrade waits for this node before it goes on. The key owns its buckets already.
             self._is_done = True
             return 10 * AGAIN_S
         except DynamoError as error:
+            if isinstance(error, BadRequest) and self._why != str(error):
+                log.warn("This node cannot become ready. {why}", why=str(error))
             self._why = str(error)
             return 10 * AGAIN_S
         self._is_done = True
+        for problem in self.problems():
+            log.warn("{says} {means}", says=problem.says, means=problem.means)
         return None
 
     async def _make_all(self) -> None:
@@ -95,6 +104,25 @@ class Bootstrap:
             with suppress(NoSuchKey):
                 await self.keys.allow(right)
 
+    async def _record_key(self, key_id: str) -> None:
+        if self._has_wanted_key() and not self._has_recorded_secret(key_id):
+            self._is_done = True  # Readiness does not wait for a majority just for this record.
+            content = BucketProperties(entry=self.keys.table.keys[key_id].secret)
+            await self.coordinator.buckets.make(BOOTSTRAP_MARK + key_id, content, change=True)
+
+    def _has_recorded_secret(self, key_id: str) -> bool:
+        """Return True if a key still has a secret that a section `bootstrap` once had."""
+        record = self.coordinator.buckets.table.get(BOOTSTRAP_MARK + key_id)
+        if not record.is_there:
+            return False
+        recorded = self.keys.sealing.unseal(key_id, record.properties.entry)
+        return recorded == self._secret_of(key_id)
+
+    def _secret_of(self, key_id: str) -> str | None:
+        """Return the secret of a key, even of a disabled one. Raises `NotReady`."""
+        key = self.keys.table.keys.get(key_id)
+        return None if key is None else self.keys.sealing.unseal(key_id, key.secret)
+
     async def _is_new(self, name: str) -> bool:
         """Return True if an entry has never existed."""
         buckets = self.coordinator.buckets
@@ -103,6 +131,13 @@ class Bootstrap:
     async def _make_bucket(self, name: str) -> None:
         if self.coordinator.buckets.table.get(name).is_there:
             return
+        # Some images of MinIO take NAME:POLICY.
+        if ":" in name and not (await self.coordinator.buckets.latest(name)).is_there:
+            raise BadRequest(
+                "bad_name",
+                f"bootstrap.buckets has {name!r}, but takes no policy after a name. Remove the "
+                "suffix. If this name is intended, create the bucket by hand.",
+            )
         owner = self.wanted.key_id if self._has_wanted_key() else None
         properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner or "")
         with suppress(BucketExists):
@@ -110,27 +145,47 @@ class Bootstrap:
 
     def _has_wanted_key(self) -> bool:
         """Return True if the key exists with the configured secret. Raise `NotReady`."""
-        key_id = self.wanted.key_id or ""
-        is_there = key_id in self.keys.table.keys
-        return is_there and self.keys.secret_of(key_id, 0) == self.wanted.key_secret
+        secret = self._secret_of(self.wanted.key_id or "")
+        return secret is not None and secret == self.wanted.key_secret
 
     def problems(self) -> Iterator[Problem]:
-        """Yield what the section asks for in vain."""
+        """Yield the differences between the section and the cluster."""
         node, key_id = host_of(self.coordinator.view.name), self.wanted.key_id
         if not self._is_done:
-            says = f"{node} still makes the key and the buckets of `bootstrap`. {self._why}"
+            says = f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
             means = "It is not ready until they exist."
             yield Problem("bootstrap", "warn", node, says.strip(), means, stops=True)
             return
         with suppress(DynamoError):
             if key_id and not self._has_wanted_key():
                 yield _describe_other_key(node, key_id, is_there=key_id in self.keys.table.keys)
+            for right in self.keys.table.rights(ALL_BUCKETS) if key_id else ():
+                is_other_owner = right.right == "owner" and right.key_id != key_id
+                if is_other_owner and self._has_recorded_secret(right.key_id):
+                    yield _describe_former_key(node, right.key_id)
+
+
+def _describe_former_key(node: str, key_id: str) -> Problem:
+    return Problem(
+        "bootstrap_former_key",
+        "warn",
+        node,
+        f"The former bootstrap key {key_id!r} is still valid and owns all buckets.",
+        f"The section `bootstrap` of {node} names another key, but a restart revokes none.",
+        (
+            Remedy("Revoke it.", f"dynamo key rm {quote(key_id)}"),
+            Remedy("Or keep it with a new secret.", f"dynamo key rotate {quote(key_id)}"),
+        ),
+    )
 
 
 def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
     word = quote(key_id)
     if is_there:
-        state, command = "has another secret in the cluster", f"dynamo key rotate {word} --secret -"
+        state, command = (
+            "has another secret in the cluster, which remains valid",
+            f"dynamo key rotate {word} --secret -",
+        )
     else:
         state = "was revoked"
         command = f"dynamo key make {word} --id {word} --secret - --owner '*' --create-buckets"
@@ -139,6 +194,6 @@ def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
         "note",
         node,
         f"The key {key_id!r} in the section `bootstrap` of {node} {state}.",
-        "Clients with the configured secret are refused. A start never changes a key.",
+        "Clients with the configured secret are refused. A restart never changes a key.",
         (Remedy("Correct the section, or give the key the configured secret.", command),),
     )

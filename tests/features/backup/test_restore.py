@@ -23,7 +23,7 @@ def test_deleted_files_come_back_and_changed_ones_stay_unless_overwritten(old):
     assert old.counts("restore dir", 1) == expected
     after = {"changed": b"later", "deleted": b"saved", "newer": b"later", "same": b"saved"}
     assert old.s3.contents() == after
-    assert "This replaces 1 file for good" in old.run("restore dir --overwrite", 2).stderr
+    assert "This permanently replaces 1 file" in old.run("restore dir --overwrite", 2).stderr
     assert old.s3.contents() == after
     assert old.counts("restore dir --overwrite --yes") == {"restored": 1, "same": 2}
     assert old.s3.contents() == {**after, "changed": b"saved"}
@@ -137,7 +137,7 @@ def test_rights_follow_their_bucket_and_a_revoked_key_stays_revoked():
 
     store.do("owner", "DELETE", path)
     store.do("admin", "DELETE", f"/v1/keys/{store.ids['leaked']}")
-    assert f"deleted the key {store.ids['leaked']}" in old.run("restore dir").stderr
+    assert f"key {store.ids['leaked']} is not restored" in old.run("restore dir").stderr
     assert list_readers() == ["owner", "reader"]
     new = Operator(Site(old.s3, 2, 1, **WITH_KEYS))
     new.run("restore dir")

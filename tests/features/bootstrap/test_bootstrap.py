@@ -11,6 +11,7 @@ import yaml
 
 from dynamo.config import ConfigError, load
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.protocol import SPEAKS, TWIN_TRIES
 from tests.support.cluster import GossipCluster
 
@@ -86,6 +87,25 @@ def test_the_first_upgraded_node_is_ready_and_gives_the_right_when_all_are() -> 
     assert rights() == []
     cluster.start("n2", "n1")
     cluster.until(lambda: rights() == [Right(ALL_BUCKETS, "a.b/c", "owner")], "it has its right")
+
+
+def test_a_former_bootstrap_key_is_reported_until_it_is_rotated() -> None:
+    cluster = GossipCluster(serves=True)
+    start(cluster, "n1")
+    cluster.pass_time(1)
+    node = cluster.start("n1", "n1", bootstrap={"key_id": "next", "key_secret": "next secret"})
+    cluster.until(lambda: codes(cluster, "n1") == ["bootstrap_former_key"], "it is reported")
+    cluster.run(node.access_setup.keys.rotate("a.b/c", None, 0))
+    assert codes(cluster, "n1") == []
+
+
+def test_a_name_with_a_policy_is_refused_unless_the_bucket_exists() -> None:
+    cluster, name = GossipCluster(serves=True), "photos:public"
+    node = cluster.start("n1", "n1", bootstrap={"buckets": [name]})
+    cluster.until(lambda: name in str(node.self_check.why_not_ready()), "it is refused")
+    assert not node.buckets.get(name).is_there
+    cluster.run(node.coordinator.create_bucket(name, BucketProperties()))
+    cluster.until(lambda: node.self_check.why_not_ready() is None, "it is ready")
 
 
 def configure(folder: Path, **given: str) -> Any:

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from dynamo.features.backup.permissions.stored import AccessChange, EntryChange
 from dynamo.features.backup.rules.saved import Count, SavedBucket, SavedEntry, SavedRecord
 
 MEDIA_TYPE = "application/octet-stream"
@@ -83,12 +84,22 @@ class ContentWanted(OfBucket, frozen=True):
 
 
 class EntriesToRestore(msgspec.Struct, frozen=True):
-    """Add entries that the cluster never had. It answers with an `Outcome` for each."""
+    """Add entries that the cluster never had, or change permissions.
+
+    The answer has an `Outcome` for each of `entries`, `changes` and `former_token`. Release 0.4
+    ignores the fields after `of`.
+    """
 
     entries: Annotated[tuple[SavedEntry, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
     sealing_keys: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
     of: OfBucket | None = None
-    """The restored bucket to which the entries belong."""
+    """The restored bucket to which `entries` and `access` belong."""
+
+    changes: Annotated[tuple[EntryChange, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
+    access: AccessChange | None = None
+    former_token: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?$")] = ""
+    source: tuple[int, Count] | None = None
+    """An item for `Permissions.sources`."""
 
 
 class BucketToRestore(msgspec.Struct, frozen=True):

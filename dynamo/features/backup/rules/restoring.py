@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.features.backup.rules.saved import SavedBucket, SavedVersion
+from dynamo.features.backup.permissions.settings import with_settings
+from dynamo.features.backup.rules.saved import (
+    SavedBucket,
+    SavedRecord,
+    SavedVersion,
+    load_documents,
+)
 from dynamo.features.feed.rules.listening import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
-from dynamo.features.versioning.rules.file_versions import PLACE
+from dynamo.features.versioning.rules.file_versions import PLACE, null_place
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.parts import PARTS_META
-from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
+from dynamo.kernel.model.record import Version
 
 RESTORING = "restoring"
 """Name of the document of a bucket that a restore has made, and has not filled yet."""
@@ -22,8 +31,47 @@ ACTIVE = (LIFECYCLE, NOTIFICATION, REPLICATION)
 
 A rule would take half a history for the whole, and a webhook would hear of each file."""
 
-_OF_STORAGE = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption", "public-access", "ownership")
-"""The documents that a bucket keeps under another name."""
+_OF_STORAGE = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption")
+"""The documents that a bucket keeps under another name, besides its access settings."""
+
+
+class CurrentFile(NamedTuple):
+    """The version that a client gets if it names none."""
+
+    key: str
+    version_id: str
+    version: SavedVersion
+
+    @property
+    def is_deleted(self) -> bool:
+        """True for a delete marker."""
+        return DELETE_MARKER in self.version.meta
+
+    @property
+    def content(self) -> tuple[str, int]:
+        """The ETag and the size."""
+        return self.version.etag, self.version.size
+
+    @property
+    def rank(self) -> tuple[int, bool]:
+        """The position in the file's history. Of two with the same rank, the lower id is newer."""
+        if self.version_id != NULL:
+            return stamp_of(self.version_id), True
+        return null_place(self.as_version(), self.version.stamp), False
+
+    def as_version(self) -> Version:
+        """Return the version without its content, for the rules of other features."""
+        saved, notes = self.version, load_documents(self.version.notes)
+        return Version(
+            "saved", 0, saved.stamp, b"", saved.size, saved.etag, meta=saved.meta, notes=notes
+        )
+
+
+def current_versions(records: Iterable[SavedRecord]) -> Iterator[CurrentFile]:
+    """Yield the current version of each file in a sorted listing."""
+    found = (CurrentFile(r.key, r.version_id, r.versions[0]) for r in records if r.versions)
+    for _, versions in groupby(found, lambda each: each.key):
+        yield max(versions, key=lambda each: each.rank)
 
 
 def missing_versions(
@@ -62,16 +110,12 @@ def with_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
 
 
 def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
-    """Return a bucket under another name, which only its owner may use.
-
-    A policy names its bucket, so it would forbid nothing there.
-    """
+    """Return a bucket under another name, without access settings, rules and web site."""
     if name == bucket.name:
         return bucket
     return replace(
-        bucket,
+        with_settings(bucket, {}),
         name=name,
-        properties={n: value for n, value in bucket.properties.items() if n != "public"},
         documents=tuple(each for each in bucket.documents if each[0] in _OF_STORAGE),
         entries=(),
     )
@@ -86,8 +130,8 @@ def lacking_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
 
 
 def other_settings(saved: SavedBucket, there: SavedBucket) -> list[str]:
-    """Return the names of the properties and documents in which two states of a bucket differ."""
-    both = (saved, there)
+    """Return the settings in which two states of a bucket differ, except those for access."""
+    saved, there = both = with_settings(saved, {}), with_settings(there, {})
     names = {name for bucket in both for name in bucket.properties}
     differing = [n for n in names if saved.properties.get(n) != there.properties.get(n)]
     for name in {name for bucket in both for name, _, _ in bucket.documents}:

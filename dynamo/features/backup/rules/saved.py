@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import fields, replace
 
 from dynamo.errors import BadRequest
+from dynamo.features.backup.permissions.stored import Permissions
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.metadata import KEY_META
@@ -162,6 +163,9 @@ class Catalog(msgspec.Struct, frozen=True):
     sealing_keys: tuple[bytes, ...] = ()
     """The keys that open the secrets in the entries, and the encrypted files. Here they are not
     encrypted under the cluster's secret, because a new cluster has another one."""
+
+    permissions: Permissions | None = None
+    """Revocations, and the stamps of all permissions. Release 0.4 neither writes nor reads them."""
 
 
 _FURTHER = [

@@ -1,29 +1,42 @@
-"""Fills a cluster from a backup: `dynamo backup restore`."""
+"""Restores the buckets of a snapshot: `dynamo backup restore`."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import takewhile
+from shlex import quote
 
 import attrs
 from msgspec.structs import replace
 
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.terminal import Bar
-from dynamo.features.access.rules.entries import key_id_of, right_of
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import exchange, restoring
-from dynamo.features.backup.rules.exchange import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
-from dynamo.features.backup.rules.saved import Catalog, SavedBucket, SavedEntry
-from dynamo.features.backup.rules.states import BackupState, BucketState
+from dynamo.features.backup.rules.exchange import OfBucket
+from dynamo.features.backup.rules.saved import Catalog, SavedBucket
+from dynamo.features.backup.rules.states import BucketState
+from dynamo.features.backup.rules.visibility import find_obstacles
 from dynamo.features.backup.verbs import pages
-from dynamo.features.backup.verbs.folder import BackupFolder
 from dynamo.features.backup.verbs.link import ClusterLink
 from dynamo.features.backup.verbs.progress import BackupProgress, say
+from dynamo.features.backup.verbs.restore_access import AccessRestore, warn
 from dynamo.features.backup.verbs.sending import BucketSender
+from dynamo.features.backup.verbs.snapshots import Snapshots
 from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.kernel.model.formats.versions import VERSIONING
+from dynamo.text.moments import timestamp
 from dynamo.text.phrases import names, spoken_count
 
 _ACTS = dict(zip(restoring.ACTIVE, ("lifecycle rules", "webhooks", "mirrors"), strict=True))
+_OBSTACLES = {
+    "marker": ("hidden", "A newer delete marker hides it."),
+    "version": ("hidden", "A newer version is current."),
+    "lifecycle": ("expired", "It has expired, so a lifecycle rule will delete it."),
+}
 
 
 @attrs.frozen(kw_only=True)
@@ -38,67 +51,100 @@ class RestoreOptions:
     overwrites: bool = False
     is_passive: bool = False
     is_dry_run: bool = False
-    verifies: bool = True
-    """False to trust that the cluster can read the files that it lists."""
 
 
 @attrs.define(eq=False)
 class RestoreRun:
-    """Brings a state of a backup into a cluster."""
+    """Restores a snapshot into a cluster."""
 
     link: ClusterLink
-    folder: BackupFolder
-    state: BackupState
+    snapshots: Snapshots
     cluster: Catalog
-    """All that the cluster had at the beginning."""
+    """The cluster before the restore."""
 
     options: RestoreOptions
+    access: AccessRestore = attrs.field(init=False)
     progress: BackupProgress = attrs.field(init=False)
+    _there: dict[str, SavedBucket] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._there = {bucket.name: bucket for bucket in self.cluster.buckets}
+        self.access = AccessRestore(
+            self.link,
+            self.snapshots.history,
+            self.cluster,
+            is_whole=not self.options.bucket,
+            is_dry_run=self.options.is_dry_run,
+        )
+
+    def list_new_buckets(self) -> list[SavedBucket]:
+        """Return the buckets that the restore has to create."""
+        return [wanted for _, wanted in self._choose() if self._find(wanted) is None]
 
     def list_empty_namesakes(self) -> list[str]:
-        """Return the buckets without files that have to give way, because they have the name."""
-        there = self._buckets_there()
+        """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
             wanted.name
-            for _, wanted in self._choose()
-            if (other := there.get(wanted.name)) and other.created_ms != wanted.created_ms
+            for wanted in self.list_new_buckets()
+            if (other := self._there.get(wanted.name))
             if next(self.link.list_records(other, "", None), None) is None
         ]
 
-    def run(self, replaced: Sequence[str]) -> Counter[str]:
-        """Restore all, and return the counts of `BucketSender`. Raises `Failure`.
+    def list_heirs(self) -> list[str]:
+        """Return the keys that would gain access by having the id of a saved key."""
+        new = (saved for saved, wanted in self._choose() if self._find(wanted) is None)
+        return sorted({key for saved in new for key in self.access.list_heirs(saved.bucket)})
 
-        `replaced` are the empty namesakes.
-        """
+    def count_overwritten(self) -> int:
+        """Name the files that `--overwrite` would replace, and return their number."""
         with Bar(self.link.timing, in_bytes=True) as bar:
             self.progress = BackupProgress(bar)
-            self._restore_all(replaced)
+            for saved, wanted in self._choose():
+                if (target := self._find(wanted)) is not None:
+                    with self._reporting(wanted.name):
+                        _require_fit(wanted, target)
+                        sender = self._make_sender(saved, target)
+                        attrs.evolve(sender, is_dry_run=True, verifies=False).send()
+        return self.progress.counts["overwritten"]
+
+    def run(self, replaced: Sequence[str]) -> Counter[str]:
+        """Restore everything, and return the counts of `BucketSender` and `AccessRestore`.
+
+        `replaced` are the empty namesakes. Raises `Failure`.
+        """
+        chosen, folder = self._choose(), self.snapshots.folder
+        with Bar(self.link.timing, in_bytes=True) as bar:
+            self.progress = self.access.progress = BackupProgress(bar)
+            self.progress.expect(pages.add_up(folder, [saved for saved, _ in chosen]).size)
+            self.access.restore_keys()
+            for saved, wanted in chosen:
+                with self._reporting(wanted.name):
+                    self._restore_bucket(saved, wanted, wanted.name in replaced)
         return self.progress.counts
 
-    def _restore_all(self, replaced: Sequence[str]) -> None:
-        chosen, catalog, there = self._choose(), self.state.catalog, self._buckets_there()
-        self.progress.expect(pages.add_up(self.folder, [saved for saved, _ in chosen]).size)
-        if not self.options.is_dry_run:
-            for key in catalog.sealing_keys:
-                self.link.ask("entries", EntriesToRestore(sealing_keys=(key,)), list[Outcome])
-            self._restore_entries(() if self.options.bucket else catalog.entries, None)
-        for saved, wanted in chosen:
-            self.progress.begin(wanted.name)
-            try:
-                self._restore_bucket(saved, wanted, there.get(wanted.name), wanted.name in replaced)
-            except Failure as failure:
-                is_final = failure.ends_all and failure.code != "no_such_bucket"
-                if is_final or failure.exit_code == NOT_ALLOWED:
-                    raise
-                self.progress.count("buckets", line=f"{wanted.name}: {failure.message}")
+    @contextmanager
+    def _reporting(self, name: str) -> Iterator[None]:
+        """Report the failure of one bucket, so that the others are still restored."""
+        self.progress.begin(name)
+        try:
+            yield
+        except PolicyError as error:
+            self.progress.count("buckets", line=f"{name}: Its policy cannot be restored. {error}")
+        except Failure as failure:
+            is_final = failure.ends_all and failure.code != "no_such_bucket"
+            if is_final or failure.exit_code == NOT_ALLOWED:
+                raise
+            self.progress.count("buckets", line=f"{name}: {failure.message}")
 
-    def _buckets_there(self) -> dict[str, SavedBucket]:
-        return {bucket.name: bucket for bucket in self.cluster.buckets}
+    def _find(self, bucket: SavedBucket) -> SavedBucket | None:
+        """Return the bucket of this name in the cluster, unless that is an unrelated one."""
+        there = self._there.get(bucket.name)
+        return there if there is not None and there.created_ms == bucket.created_ms else None
 
     def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
-        """Return the buckets to restore, each also as the cluster is to have it."""
-        first_key, chosen = self.state.catalog.first_key, []
-        for saved in self.state.buckets:
+        """Return the buckets to restore, each also with its name and owner in the cluster."""
+        first_key, chosen = self.snapshots.chosen.catalog.first_key, []
+        for saved in self.snapshots.chosen.buckets:
             if self.options.bucket in ("", saved.bucket.name):
                 wanted = restoring.renamed(saved.bucket, self.options.new_name or saved.bucket.name)
                 if first_key != self.cluster.first_key:
@@ -106,27 +152,38 @@ class RestoreRun:
                 chosen.append((saved, wanted))
         return chosen
 
-    def _restore_bucket(
-        self, saved: BucketState, wanted: SavedBucket, target: SavedBucket | None, gives_way: bool
-    ) -> None:
+    def _make_sender(self, saved: BucketState, target: SavedBucket | None) -> BucketSender:
+        options = self.options
+        original = self._find(saved.bucket) if options.new_name else None
+        flags = options.prefix, options.overwrites, options.is_dry_run, True
+        return BucketSender(
+            self.link, self.snapshots, self.progress, saved, target, original, *flags
+        )
+
+    def _restore_bucket(self, saved: BucketState, wanted: SavedBucket, replaces: bool) -> None:
         options, counts = self.options, self.progress.counts
-        if gives_way:
-            target = None
-        elif target is not None:
+        target = None if replaces else self._there.get(wanted.name)
+        if target is not None:
             _require_fit(wanted, target)
+        settings, origin = self.access.plan_settings(saved.bucket, wanted.name, target)
+        wanted = with_settings(wanted, settings)
         if target is None and not options.is_dry_run:
-            request = exchange.BucketToRestore(replace(wanted, entries=()), gives_way)
+            request = exchange.BucketToRestore(replace(wanted, entries=()), replaces)
             target = self.link.ask("buckets", request, SavedBucket)
+        planned = target or replace(wanted, id=b"dry run")
+        self.access.restore_bucket(saved.bucket, planned, settings, origin)
         is_new = target is None or bool(target.document(restoring.RESTORING))
-        if target is not None and not is_new:
-            if differing := restoring.other_settings(wanted, target):
-                say(f"{wanted.name} keeps its present settings. These differ: {names(differing)}.")
-        elif target is not None and not options.is_dry_run:
-            self._restore_entries(wanted.entries, OfBucket(target.name, target.id))
-            self._check_owner(wanted)
+        if is_new:
+            self.access.restore_targets(wanted.entries, OfBucket(planned.name, planned.id))
+        elif differing := restoring.other_settings(wanted, planned):
+            say(f"{wanted.name} keeps its current settings. These differ: {names(differing)}.")
         before = counts.copy()
-        flags = options.prefix, options.overwrites, options.is_dry_run, options.verifies
-        BucketSender(self.link, self.folder, self.progress, saved, target, *flags).send()
+        self._make_sender(saved, target).send()
+        lifecycle = target.document(LIFECYCLE) if target else ""
+        if is_new and not options.is_passive:
+            lifecycle = lifecycle or wanted.document(LIFECYCLE)
+        if lifecycle or planned.document(VERSIONING):
+            self._check_visibility(saved, wanted.name, target, lifecycle)
         if target is None or options.is_dry_run:
             return
         restored = counts["restored"] - before["restored"]
@@ -135,6 +192,26 @@ class RestoreRun:
             say(f"{wanted.name} has lifecycle rules, which may delete old files again.")
         if is_new and counts["failed"] == before["failed"]:
             self._finish(wanted, target)
+
+    def _check_visibility(
+        self, saved: BucketState, name: str, target: SavedBucket | None, lifecycle: str
+    ) -> None:
+        prefix, has_hidden = self.options.prefix, False
+        listed = self.link.list_records(target, prefix[:-1], None) if target else ()
+        held = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listed)
+        records = self.snapshots.list_records(saved.indexes, prefix)
+        for key, obstacle in find_obstacles(records, held, lifecycle, self.cluster.now_ms):
+            kind, reason = _OBSTACLES[obstacle]
+            self.progress.count(kind, line=f"{name}/{key}: {reason}")
+            has_hidden |= kind == "hidden"
+        if has_hidden:
+            path = f"{name}/{prefix}"
+            if prefix and not prefix.endswith("/") and key != prefix:
+                path = path.rpartition("/")[0] + "/"
+            warn(
+                f"To make the saved versions in {path} current, run: dynamo restore {quote(path)} "
+                f"--as-of {timestamp(self.snapshots.chosen.time_ms)}"
+            )
 
     def _finish(self, wanted: SavedBucket, target: SavedBucket) -> None:
         active = {name: text for name in restoring.ACTIVE if (text := wanted.document(name))}
@@ -147,40 +224,11 @@ class RestoreRun:
                 f"{wanted.name}: Its {what} {'are left out' if is_passive else 'work from now on'}."
             )
 
-    def _restore_entries(self, entries: tuple[SavedEntry, ...], bucket: OfBucket | None) -> None:
-        for at in range(0, len(entries), ENTRIES_MAX):
-            some = entries[at : at + ENTRIES_MAX]
-            outcomes = self.link.ask("entries", EntriesToRestore(some, of=bucket), list[Outcome])
-            for entry, outcome in zip(some, outcomes, strict=True):
-                if outcome == "differs":
-                    self.progress.count("entries", line=_describe_left_out(entry, bucket))
-                elif outcome == "restored" and key_id_of(entry.name):
-                    self.progress.count("keys")
-
-    def _check_owner(self, wanted: SavedBucket) -> None:
-        owner = wanted.properties.get("owner")
-        known = (key_id_of(entry.name) for entry in self.cluster.entries)
-        if self.options.bucket and owner and owner not in known:
-            say(
-                f"{wanted.name} belongs to the access key {owner}, which this cluster lacks. "
-                "`dynamo key allow` gives it to another one."
-            )
-
 
 def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
     """Raise `Failure` unless the files of a saved bucket may go into one that exists."""
-    advice = "It stays as it is. To restore the saved one beside it, name it, and add --as NAME."
+    advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
     if there.created_ms != wanted.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
     if lacking := restoring.lacking_settings(wanted, there):
         raise Failure(f"The saved files need {names(lacking)}, which it lacks. {advice}")
-
-
-def _describe_left_out(entry: SavedEntry, bucket: OfBucket | None) -> str:
-    if (right := right_of(entry.name)) is not None:
-        where = "" if bucket is None else f" in {bucket.bucket}"
-        return (
-            f"The key {right.key_id} does not get its right{where}: the key or the right is gone."
-        )
-    kind, _, name = entry.name[1:].partition("/")
-    return f"The cluster has changed or deleted the {kind} {name}, and that stays so."

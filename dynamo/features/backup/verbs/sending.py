@@ -1,13 +1,13 @@
-"""Brings the files of one bucket back, page by page.
+"""Restores the files of one bucket, page by page.
 
-The range of each page is listed first, and only what the cluster lacks is sent. So a restore that
-was interrupted goes on where it was. The node decides again when it stores a file. Files that
+The range of each page is listed first, and only what the cluster lacks is sent. So an interrupted
+restore resumes where it stopped. The node decides again when it stores a file. Files that
 the cluster lists are verified, and those that it cannot read are sent too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import lru_cache, partial
 from itertools import accumulate
 
@@ -17,20 +17,25 @@ from msgspec.structs import replace
 
 from dynamo.client.failure import NOT_ALLOWED, Failure
 from dynamo.client.threads import work_on
+from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
 from dynamo.features.backup.rules import exchange
 from dynamo.features.backup.rules.exchange import RECORDS_MAX, SEGMENT_BYTES, RecordOutcome
 from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.saved import SavedBucket, SavedRecord, SavedVersion, StoredPiece
 from dynamo.features.backup.rules.states import BucketState, PageEntry
 from dynamo.features.backup.verbs import check, pages
-from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
+from dynamo.features.backup.verbs.folder import PieceDamaged
 from dynamo.features.backup.verbs.link import THREADS, TRIES, ClusterLink
-from dynamo.features.backup.verbs.progress import BackupProgress, name_record
+from dynamo.features.backup.verbs.progress import NAMED_MAX, BackupProgress, name_record
+from dynamo.features.backup.verbs.snapshots import Snapshots
 from dynamo.features.backup.verbs.verifying import find_unreadable
 from dynamo.kernel.model.formats.parts import PARTS_META
 
-_DIFFERS = "The cluster has another state of this file, which stays."
+_DIFFERS = "The file in the cluster differs, and is kept."
+_RESTRICTED = "Its ACL was restricted after the snapshot. The removed grants are not restored."
 _UNREADABLE = "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
+
+_Listed = dict[str, tuple[SavedVersion, ...]]
 
 
 @attrs.define(eq=False)
@@ -42,11 +47,14 @@ class BucketSender:
     """
 
     link: ClusterLink
-    folder: BackupFolder
+    snapshots: Snapshots
     progress: BackupProgress
     saved: BucketState
     target: SavedBucket | None
     """The bucket in the cluster. It is None if a dry run has found none."""
+
+    original: SavedBucket | None
+    """The saved bucket in the cluster, if it exists and `target` is a copy of it."""
 
     prefix: str
     overwrites: bool
@@ -58,12 +66,13 @@ class BucketSender:
         name = self.saved.bucket.name
         if self.saved.problem:
             self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
-        indexes, damaged = pages.split_indexes(self.folder, self.saved.indexes)
+        indexes, damaged = pages.split_indexes(self.snapshots.folder, self.saved.indexes)
         for file in damaged:
-            self.progress.count("damaged", line=check.describe_lost_index(name, file))
+            advice = self.snapshots.advise_on_list(name)
+            self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
         wanted = (
             (after, page)
-            for after, page in pages.list_pages(self.folder, indexes)
+            for after, page in pages.list_pages(self.snapshots.folder, indexes)
             if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
         )
         work_on(wanted, lambda: lambda found: self._send_page(*found), THREADS)
@@ -71,13 +80,18 @@ class BucketSender:
     def _send_page(self, after: str, page: PageEntry) -> None:
         name = self.saved.bucket.name
         try:
-            records = pages.read_page(self.folder, page, after)
+            records = pages.read_page(self.snapshots.folder, page, after)
         except PieceDamaged:
-            self.progress.count("damaged", page.versions, check.describe_lost_page(name, page))
+            advice = self.snapshots.advise_on_list(name, after + "\0", page.last)
+            line = f"{check.describe_lost_page(name, page)} {advice}"
+            self.progress.count("damaged", page.versions, line)
             return
         wanted = {record.name: record for record in records if record.key.startswith(self.prefix)}
-        listed = self.link.list_records(self.target, after, page.last) if self.target else ()
-        held = {record.name: record.versions for record in listed if record.name in wanted}
+        held = self._list(self.target, after, page, wanted)
+        if shared := {n: r for n, r in wanted.items() if any(map(acl_of, r.versions))}:
+            wanted |= self._restrict_acls(
+                shared, held, self._list(self.original, after, page, shared)
+            )
         present = [
             record
             for record in wanted.values()
@@ -85,7 +99,7 @@ class BucketSender:
             and missing_versions(record.versions, held[record.name]) is not None
         ]
         unreadable = self._find_unreadable(present) if self.verifies else {}
-        small, read_bundle = [], lru_cache(maxsize=4)(self.folder.get)
+        small, read_bundle = [], lru_cache(maxsize=4)(self.snapshots.folder.get)
         for record in wanted.values():
             if not self._is_to_send(record, held.get(record.name, ()), record.name in unreadable):
                 continue
@@ -98,9 +112,37 @@ class BucketSender:
                 else:
                     small.append(record)
             except PieceDamaged:
-                self._count(record, "damaged", check.DAMAGED_CONTENT)
+                self._count(
+                    record, "damaged", check.DAMAGED_CONTENT + self._advise(record, "damaged")
+                )
         for at in range(0, len(small), RECORDS_MAX):
             self._store(small[at : at + RECORDS_MAX], {})
+
+    def _list(
+        self, bucket: SavedBucket | None, after: str, page: PageEntry, names: Container[str]
+    ) -> _Listed:
+        listed = self.link.list_records(bucket, after, page.last) if bucket else ()
+        return {record.name: record.versions for record in listed if record.name in names}
+
+    def _restrict_acls(
+        self, records: dict[str, SavedRecord], *listings: _Listed
+    ) -> dict[str, SavedRecord]:
+        """Return records without the grants that a later snapshot or the cluster has removed."""
+        later = self.snapshots.find_later_versions(self.saved.bucket, list(records.values()))
+        owner, found = (self.target or self.saved.bucket).properties.get("owner", ""), {}
+        for name, record in records.items():
+            others = later[name] + [each for listed in listings for each in listed.get(name, ())]
+            versions = tuple(restrict_acl(each, others, owner) for each in record.versions)
+            if versions != tuple(restrict_acl(each, (), owner) for each in record.versions):
+                self._count(record, "restricted", _RESTRICTED)
+            found[name] = replace(record, versions=versions)
+        return found
+
+    def _advise(self, record: SavedRecord, kind: str) -> str:
+        """Return which other snapshot has a record, as long as lines of this kind are printed."""
+        if self.progress.counts[f"{kind} lines"] > NAMED_MAX:
+            return ""
+        return " " + self.snapshots.advise_on(self.saved.bucket.name, record.name)
 
     def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
         return find_unreadable(self.link, self.target, records) if self.target else {}
@@ -111,7 +153,8 @@ class BucketSender:
         """Return True if the cluster is to get a record. Count it if not."""
         if record.problem:
             name = name_record(self.saved.bucket.name, record)
-            self.progress.count("gaps", line=check.describe_gap(name, record.problem))
+            advice = "" if record.versions else self._advise(record, "gaps")
+            self.progress.count("gaps", line=check.describe_gap(name, record.problem) + advice)
         missing = missing_versions(record.versions, held)
         if missing is None and not self.overwrites:
             self._count(record, "differs", _DIFFERS)
@@ -204,7 +247,7 @@ class BucketSender:
             if (begin := end - chunk.size) >= stop:
                 return
             if end > start:
-                data = self.folder.get(chunk)[max(start - begin, 0) : stop - begin]
+                data = self.snapshots.folder.get(chunk)[max(start - begin, 0) : stop - begin]
                 yield data
                 self.progress.advance(len(data))
 

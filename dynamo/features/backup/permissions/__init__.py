@@ -1,0 +1,10 @@
+"""The permissions after a restore: those of the snapshot, less what was revoked since.
+
+stored       the permissions and revocations in a snapshot, and the changes that a node accepts
+table        reads and changes them on a node; the only module with I/O
+history      combines all snapshots of a backup
+keys         decides what happens to an access key
+grants       decides which grants are added or revoked
+settings     decides on the policy, ACL and public access of a bucket, and on ACLs of files
+statements   intersects policies, and rewrites them for another bucket name
+"""

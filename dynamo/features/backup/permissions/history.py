@@ -1,0 +1,166 @@
+"""Combines what all snapshots of a backup know about permissions."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.features.access.rules.entries import key_id_of, right_of
+from dynamo.features.backup.permissions.keys import KeyHistory, open_secret, secret_of
+from dynamo.features.backup.permissions.settings import settings_of
+from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
+from dynamo.features.backup.rules.saved import Catalog
+from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.kernel.model.formats.entries import (
+    KEY_MARK,
+    REMOTE_MARK,
+    RIGHT_MARK,
+    WEBHOOK_MARK,
+    bucket_id_of_right,
+)
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+
+TRACKED = (KEY_MARK, RIGHT_MARK, REMOTE_MARK, WEBHOOK_MARK)
+"""The prefixes of the entries that give access to files."""
+
+
+def name_in(name: str, bucket_id: bytes) -> str:
+    """Return the name of the same grant in another bucket. Other entries keep their names."""
+    right = right_of(name)
+    return name if right is None else replace(right, bucket_id=bucket_id).entry_name
+
+
+class PermissionIndex:
+    """The permissions of one snapshot, or of the cluster, indexed for lookups."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self.catalog = catalog
+        self.permissions = catalog.permissions or _infer_permissions(catalog)
+        self.entries = defaultdict[bytes, dict[str, EntryState]](dict)
+        """By bucket id and name."""
+        self.revoked = defaultdict[str, Counter[str]](Counter)
+        """The stamps of the last revocations, by bucket name and entry name."""
+        self.buckets = {bucket.id: bucket for bucket in self.permissions.buckets}
+        for entry in self.permissions.entries:
+            births = entry.births or catalog.births
+            self.entries[entry.bucket_id][entry.name] = replace(entry, births=births)
+            if entry.revoked > self.revoked[entry.bucket][entry.name]:
+                self.revoked[entry.bucket][entry.name] = entry.revoked
+
+    def is_of(self, births: tuple[int, ...]) -> bool:
+        """Return True if this describes the cluster with these birth numbers."""
+        return not set(self.catalog.births).isdisjoint(births)
+
+    def live_entries(self) -> Iterator[EntryState]:
+        """Yield the entries that are in effect."""
+        for bucket_id in (b"", *(bucket.id for bucket in self.catalog.buckets)):
+            yield from (each for each in self.entries[bucket_id].values() if not each.is_deleted)
+
+
+def _infer_permissions(catalog: Catalog) -> Permissions:
+    """Describe a catalog of release 0.4, which has no stamps. Its own time stands in for them."""
+    stamp = catalog.now_ms << LOGICAL_BITS
+    names = {b"": "", **{bucket.id: bucket.name for bucket in catalog.buckets}}
+    template = EntryState("", created_ms=catalog.now_ms, made=stamp, stamp=stamp)
+    entries = tuple(
+        replace(
+            template,
+            name=name_in(entry.name, b""),
+            bucket=names[bucket_id],
+            bucket_id=bucket_id,
+            content=entry.content,
+        )
+        for group in (catalog.entries, *(bucket.entries for bucket in catalog.buckets))
+        for entry in group
+        if entry.name.startswith(TRACKED)
+        if (bucket_id := bucket_id_of_right(entry.name) or b"") in names
+    )
+    buckets = tuple(
+        BucketAccess(each.name, each.id, each.created_ms, settings_of(each), stamp)
+        for each in catalog.buckets
+    )
+    return Permissions(entries, buckets, requires_keys=any(key_id_of(e.name) for e in entries))
+
+
+@attrs.define(eq=False)
+class PermissionHistory:
+    """The permissions of the chosen snapshot, and what the other snapshots add to that."""
+
+    chosen: PermissionIndex
+    keys: defaultdict[str, KeyHistory] = attrs.Factory(lambda: defaultdict(KeyHistory))
+    revoked: defaultdict[str, Counter[str]] = attrs.Factory(lambda: defaultdict(Counter))
+    """As in `PermissionIndex`."""
+
+    settings: defaultdict[str, dict[tuple[tuple[int, ...], bytes], BucketAccess]] = attrs.Factory(
+        lambda: defaultdict(dict)
+    )
+    """The last settings from the chosen snapshot on, by bucket name, cluster and bucket id."""
+
+    targets: dict[str, bytes] = attrs.Factory(dict)
+    """The last contents of webhooks and remotes, by entry name."""
+
+    births: set[int] = attrs.Factory(set)
+    until_ms: int = 0
+    """The time of the newest snapshot."""
+
+    former_tokens: set[str] = attrs.Factory(set)
+    sealing_keys: dict[bytes, None] = attrs.Factory(dict)
+    """The keys that the chosen and the later snapshots need."""
+
+    _last: PermissionIndex | None = None
+    _has_chosen: bool = False
+
+    def add(self, snapshot: PermissionIndex, time_ms: int) -> None:
+        """Add the next snapshot. Call this for all of them, `chosen` included, oldest first."""
+        self._infer_revocations(snapshot)
+        for bucket, stamps in snapshot.revoked.items():
+            self.revoked[bucket] |= stamps
+        self.former_tokens.update(snapshot.permissions.former_tokens)
+        self.births.update(snapshot.catalog.births)
+        self.until_ms = time_ms
+        self._add_entries(snapshot)
+        if snapshot is self.chosen:
+            self._choose()
+        if self._has_chosen:
+            self.sealing_keys |= dict.fromkeys(snapshot.catalog.sealing_keys)
+            for access in snapshot.buckets.values():
+                self.settings[access.name][snapshot.catalog.births, access.id] = access
+        self._last = snapshot
+
+    def _add_entries(self, snapshot: PermissionIndex) -> None:
+        catalog = snapshot.catalog
+        for name, entry in snapshot.entries[b""].items():
+            if key_id := key_id_of(name):
+                self.keys[key_id].add(entry, secret_of(entry, catalog.sealing_keys), catalog.births)
+            elif not name.startswith(RIGHT_MARK) and not entry.is_deleted:
+                self.targets[name] = entry.content
+        for saved in catalog.entries:
+            if saved.name.startswith(BOOTSTRAP_MARK):
+                key_id = saved.name.removeprefix(BOOTSTRAP_MARK)
+                if secret := open_secret(key_id, saved.content, catalog.sealing_keys):
+                    self.keys[key_id].secrets.add(secret)
+
+    def _choose(self) -> None:
+        """Let no earlier revocation apply to the chosen snapshot, whatever the clocks said."""
+        self._has_chosen = True
+        for entry in self.chosen.live_entries():
+            if self.revoked[entry.bucket][entry.name] >= entry.made:
+                self.revoked[entry.bucket][entry.name] = entry.made - 1
+            if key_id := key_id_of(entry.name):
+                self.keys[key_id].choose(entry, secret_of(entry, self.chosen.catalog.sealing_keys))
+
+    def _infer_revocations(self, snapshot: PermissionIndex) -> None:
+        """Treat what a snapshot of release 0.4 has lost since the previous one as revoked."""
+        last = self._last
+        if last is None or snapshot.catalog.permissions or not last.is_of(snapshot.catalog.births):
+            return
+        for entry in last.live_entries():
+            if entry.name in snapshot.entries[entry.bucket_id]:
+                continue
+            if key_id := key_id_of(entry.name):
+                self.keys[key_id].revoked = max(self.keys[key_id].revoked, entry.stamp)
+            elif not entry.bucket or entry.bucket_id in snapshot.buckets:
+                self.revoked[entry.bucket][entry.name] = entry.stamp

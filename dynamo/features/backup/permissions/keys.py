@@ -1,0 +1,172 @@
+"""Decides what a restore does with an access key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import reduce
+from typing import Literal
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.features.access.rules.entries import StoredKey, decode_key, encode_key, key_id_of
+from dynamo.features.backup.permissions.statements import intersect_key_policies
+from dynamo.features.backup.permissions.stored import EntryState
+from dynamo.features.secrets.rules import unseal
+
+KeyStatus = Literal["present", "absent", "revoked", "conflict"]
+"""The state of a saved key after a restore. With "conflict", the cluster has a key with the same id
+that is unrelated, or that has changed independently of the saved one."""
+
+
+def open_secret(key_id: str, sealed: bytes, sealing_keys: Iterable[bytes]) -> str:
+    """Return a decrypted secret, or "" if no sealing key opens it."""
+    return next(filter(None, (unseal(key, key_id, sealed) for key in sealing_keys)), "")
+
+
+def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
+    """Return the secret of an access key, as `open_secret` does."""
+    return open_secret(key_id_of(entry.name) or "", decode_key(entry.content).secret, sealing_keys)
+
+
+@attrs.define(eq=False)
+class KeyHistory:
+    """What the snapshots know about one key id."""
+
+    saved: EntryState | None = None
+    """The key in the chosen snapshot."""
+
+    latest: EntryState | None = None
+    latest_secret: str = attrs.field(default="", repr=False)
+    revoked: int = 0
+    births: set[int] = attrs.Factory(set)
+    """The clusters that have created the key."""
+
+    secrets: set[str] = attrs.field(factory=set, repr=False)
+    contents: set[bytes] = attrs.Factory(set)
+    later: dict[tuple[int, ...], EntryState] = attrs.Factory(dict)
+    """The last state in each cluster since the chosen snapshot."""
+
+    def add(self, entry: EntryState, secret: str, cluster: tuple[int, ...]) -> None:
+        """Add the state in the next snapshot."""
+        is_related = self.is_related(entry)
+        self.later[cluster] = entry
+        if not is_related and not entry.revoked and secret in self.secrets:
+            return  # A new cluster was configured with a known secret, which may be outdated.
+        if not is_related and self.latest is not None:
+            self.revoked = max(self.revoked, entry.made - 1)
+        if self.latest is None or entry.is_local or entry.stamp > self.latest.stamp:
+            self.latest, self.latest_secret = entry, secret
+        self.revoked = max(self.revoked, entry.revoked)
+        self.births.update(entry.births)
+        self.contents.add(entry.content)
+        self.secrets.update(filter(None, [secret]))
+
+    def choose(self, entry: EntryState, secret: str) -> None:
+        """Mark the state that was added last as the one to restore."""
+        self.saved, self.latest, self.latest_secret = entry, entry, secret
+        self.revoked = min(self.revoked, entry.made - 1)
+        self.births.update(entry.births)
+        self.contents.add(entry.content)
+        self.later.clear()
+
+    def is_related(self, entry: EntryState) -> bool:
+        """Return True if an entry is a state of this key, and not of another with the same id."""
+        return not self.births.isdisjoint(entry.births) or entry.content in self.contents
+
+
+@attrs.frozen
+class KeyPlan:
+    """The decision about one key id."""
+
+    status: KeyStatus
+    held: EntryState | None
+    """The entry in the cluster before the restore."""
+
+    wanted: EntryState | None = None
+    """The entry to store, if any."""
+
+    is_adopted: bool = False
+    """True if the cluster's key was created separately, with a secret that the backup knows."""
+
+    @property
+    def result(self) -> StoredKey | None:
+        """The key that has this id after the restore."""
+        entry = self.wanted or self.held
+        return None if entry is None or entry.is_deleted else decode_key(entry.content)
+
+    @property
+    def ends_held(self) -> bool:
+        """True if the restore revokes the cluster's key, or replaces it with a successor."""
+        if self.held is None or self.wanted is None:
+            return False
+        return self.wanted.is_deleted or self.held.made <= self.wanted.revoked
+
+
+def plan_key(history: KeyHistory, held: EntryState | None, secret: str, *, adds: bool) -> KeyPlan:
+    """Decide about a key. `secret` is that of `held`. Only with `adds` is a missing key created."""
+    saved, latest = history.saved, history.latest
+    if latest is None or (held is not None and held.is_deleted and held.is_local):
+        return KeyPlan("revoked", held)
+    revoked = max(history.revoked, held.revoked if held else 0)
+    valid = saved if saved is not None and saved.made > revoked else None
+    if held is not None and not held.is_deleted:
+        if history.is_related(held):
+            if held.made > revoked:
+                return _plan_update(history, valid, held, secret, revoked)
+        elif held.revoked or secret not in history.secrets:
+            return KeyPlan("conflict" if valid else "revoked", held)
+        elif not latest.is_deleted and latest.made > revoked:
+            key = decode_key(held.content)
+            limits = [held] if key.policy or key.expires_ms or key.is_disabled else []
+            wanted = _combine(valid or held, latest, [*history.later.values(), *limits], revoked)
+            return KeyPlan("present" if valid else "revoked", held, wanted, is_adopted=True)
+    if valid is not None and adds:
+        return KeyPlan("present", held, _combine(valid, latest, history.later.values(), revoked))
+    is_known = revoked <= (held.revoked if held else 0)
+    tombstone = replace(latest, is_deleted=True, stamp=revoked, revoked=revoked)
+    return KeyPlan("absent" if valid else "revoked", held, None if is_known else tombstone)
+
+
+def _plan_update(
+    history: KeyHistory, valid: EntryState | None, held: EntryState, secret: str, revoked: int
+) -> KeyPlan:
+    """Decide about a key that the cluster has, and that is not revoked."""
+    status: KeyStatus = "present" if valid else "revoked"
+    latest = history.latest or held
+    if latest.is_deleted or latest.made <= revoked or latest.content == held.content:
+        return KeyPlan(status, held)
+    if held.is_local and held.content not in history.contents:
+        # The cluster has a change that no snapshot knows, and may itself have missed a restriction.
+        has_forked = held.restored and held.restored != latest.restored
+        has_missed = latest.stamp > (held.restored + 1 if has_forked else held.stamp)
+        key = decode_key(held.content)
+        is_replaced = secret in history.secrets and secret != history.latest_secret
+        is_wider = is_replaced or _restrict(key, decode_key(latest.content)) != key
+        return KeyPlan("conflict" if has_missed and is_wider else status, held)
+    wanted = _combine(valid or held, latest, history.later.values(), revoked)
+    return KeyPlan(status, held, wanted if wanted.stamp > held.stamp else None)
+
+
+def _combine(
+    base: EntryState, latest: EntryState, others: Iterable[EntryState], revoked: int
+) -> EntryState:
+    """Return the key with its latest secret, and with the restrictions of all these states."""
+    newest = decode_key(latest.content)
+    limits = (decode_key(each.content) for each in (base, *others) if each.made > revoked)
+    key = reduce(_restrict, limits, newest)
+    if key == newest:
+        return replace(latest, revoked=revoked)
+    # With the lower stamp, a later restore of the newest snapshot still takes effect.
+    return replace(latest, content=encode_key(key), stamp=latest.stamp - 1, revoked=revoked)
+
+
+def _restrict(key: StoredKey, other: StoredKey) -> StoredKey:
+    ends = [each.expires_ms for each in (key, other) if each.expires_ms is not None]
+    return replace(
+        key,
+        expires_ms=min(ends, default=None),
+        create_buckets=key.create_buckets and other.create_buckets,
+        is_disabled=key.is_disabled or other.is_disabled,
+        policy=intersect_key_policies(key.policy, other.policy),
+    )

@@ -1,0 +1,167 @@
+"""The access settings of restored buckets, and the ACLs of restored files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from dynamo.features.access.rules.acl import Acl, Grant, decode_acl, encode_acl
+from dynamo.features.access.rules.bucket_policy import parse_policy
+from dynamo.features.access.rules.bucket_rules import (
+    ACL,
+    BLOCK,
+    OWNERSHIP,
+    POLICY,
+    PublicAccessBlock,
+)
+from dynamo.features.backup.permissions import statements
+from dynamo.features.backup.permissions.statements import Statement
+from dynamo.features.backup.permissions.stored import (
+    PUBLIC,
+    AccessChange,
+    AccessOrigin,
+    BucketAccess,
+    Settings,
+)
+from dynamo.features.backup.rules.saved import SavedBucket, SavedVersion
+
+DOCUMENTS = (POLICY, ACL, BLOCK, OWNERSHIP)
+
+_PUBLIC_LEVELS = ("", "read", "list")
+_WITHOUT_ACLS = "BucketOwnerEnforced"
+
+
+def read_settings(public: str | None, document: Callable[[str], str]) -> Settings:
+    """Return the access settings from a bucket's property `public` and its documents."""
+    return _without_empty({PUBLIC: public or "", **{name: document(name) for name in DOCUMENTS}})
+
+
+def _without_empty(settings: Settings) -> Settings:
+    return {name: text for name, text in settings.items() if text}
+
+
+def settings_of(bucket: SavedBucket) -> Settings:
+    """Return the access settings of a bucket."""
+    return read_settings(bucket.properties.get(PUBLIC), bucket.document)
+
+
+def with_settings(bucket: SavedBucket, settings: Settings) -> SavedBucket:
+    """Return a bucket with other access settings."""
+    properties = {name: value for name, value in bucket.properties.items() if name != PUBLIC}
+    if PUBLIC in settings:
+        properties[PUBLIC] = settings[PUBLIC]
+    documents = [each for each in bucket.documents if each[0] not in DOCUMENTS]
+    documents += [(name, 0, text) for name, text in settings.items() if name != PUBLIC]
+    return replace(bucket, properties=properties, documents=tuple(documents))
+
+
+def intersect_settings(bucket: str, first: Settings, second: Settings) -> Settings:
+    """Return settings that allow only what both allow. Raises `PolicyError`."""
+    found = dict(first)
+    found[PUBLIC] = min(first.get(PUBLIC, ""), second.get(PUBLIC, ""), key=_PUBLIC_LEVELS.index)
+    found[ACL] = _intersect_acls(first.get(ACL, ""), second.get(ACL, ""))
+    if second.get(OWNERSHIP) == _WITHOUT_ACLS:
+        found[OWNERSHIP] = _WITHOUT_ACLS
+    flags = zip(astuple(_block_of(first)), astuple(_block_of(second)), strict=True)
+    if (block := PublicAccessBlock(*map(any, flags))) != _block_of(first):
+        found[BLOCK] = msgspec.json.encode(block).decode()
+    if first.get(POLICY) != second.get(POLICY):
+        common = statements.intersect(_in_effect(bucket, first), _in_effect(bucket, second))
+        if common != statements.read_statements(first.get(POLICY, "")):
+            kept = (s for s in common if statements.is_deny(s) or statements.is_valid(s, bucket))
+            found[POLICY] = _write_policy(bucket, kept)
+    return _without_empty(found)
+
+
+def _block_of(settings: Settings) -> PublicAccessBlock:
+    return msgspec.json.decode(settings.get(BLOCK, "{}"), type=PublicAccessBlock)
+
+
+def _in_effect(bucket: str, settings: Settings) -> list[Statement]:
+    """Return the statements of the bucket policy that the public access block does not disable."""
+    found = statements.read_statements(text := settings.get(POLICY, ""))
+    if (
+        text
+        and _block_of(settings).restrict_public_buckets
+        and parse_policy(text, bucket).is_public
+    ):
+        return list(filter(statements.is_deny, found))
+    return found
+
+
+def _write_policy(bucket: str, found: Iterable[Statement]) -> str:
+    if text := statements.write_statements(found):
+        parse_policy(text, bucket)
+    return text
+
+
+def rename_settings(settings: Settings, old: str, new: str, added: list[Statement]) -> Settings:
+    """Return the settings for another name, with more policy statements. Raises `PolicyError`."""
+    saved = statements.read_statements(settings.get(POLICY, ""))
+    moved = [statements.rename(statement, old, new) for statement in saved]
+    return _without_empty({**settings, POLICY: _write_policy(new, moved + added)})
+
+
+def plan_access(
+    held: BucketAccess, wanted: Settings, origin: AccessOrigin, *, is_copy: bool
+) -> AccessChange | None:
+    """Return the change for a bucket that exists, or None if it keeps its settings.
+
+    Only a bucket that an earlier restore created is changed. Raises `PolicyError`.
+    """
+    if held.origin is None:
+        return None
+    is_newer = origin.revision > held.origin.revision
+    if is_newer and held.origin.is_exact and not held.is_local:
+        return AccessChange(wanted, held.settings, origin)
+    # A copy under another name also follows what the cluster has revoked in the original.
+    if not is_newer and (held.is_local or not is_copy):
+        return None
+    common = intersect_settings(held.name, held.settings, wanted)
+    revision = max(origin.revision, held.origin.revision)
+    is_needed = is_newer or common != held.settings
+    return AccessChange(common, held.settings, AccessOrigin(revision)) if is_needed else None
+
+
+def _intersect_acls(first: str, second: str) -> str:
+    if not first or first == second:
+        return first
+    acl, other = decode_acl(first), decode_acl(second)
+    grants = [
+        grant
+        for one, limit in ((acl, other), (other, acl))
+        for grant in one.grants
+        if (one is acl and grant.grantee == acl.owner)
+        or not {grant, Grant(grant.grantee, "FULL_CONTROL")}.isdisjoint(limit.grants)
+    ]
+    return encode_acl(Acl(acl.owner, tuple(dict.fromkeys(grants))))
+
+
+def acl_of(version: SavedVersion) -> str:
+    """Return the stored ACL of a version, "" if it has none."""
+    return next((text for name, _, text in version.notes if name == ACL), "")
+
+
+def restrict_acl(version: SavedVersion, later: Iterable[SavedVersion], owner: str) -> SavedVersion:
+    """Return a version without the grants that a later state of the same content lacks.
+
+    `owner` is that of the bucket. It takes over an ACL from a bucket that had no explicit owner.
+    """
+    saved = text = acl_of(version)
+    if not saved:
+        return version
+    for other in later:
+        if (other.etag, other.size) == (version.etag, version.size):
+            text = _intersect_acls(text, acl_of(other))
+    acl = decode_acl(text)
+    if not acl.owner:
+        acl = Acl(owner, tuple(replace(g, grantee=g.grantee or owner) for g in acl.grants))
+    is_default = text != saved and acl.is_private and acl.owner == owner
+    notes = [
+        (name, stamp, encode_acl(acl) if name == ACL else note)
+        for name, stamp, note in version.notes
+        if name != ACL or not is_default
+    ]
+    return replace(version, notes=tuple(notes))

@@ -1,0 +1,203 @@
+"""Intersects policies, and rewrites them for another bucket name.
+
+Where no exact result can be expressed, the result allows less.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from dynamo.features.access.rules.bucket_policy import parse_policy
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.patterns import without_variables
+from dynamo.features.access.rules.policy_conditions import PolicyError
+
+Statement = dict[str, Any]
+
+_ARN = "arn:aws:s3:::"
+_VERSION = "2012-10-17"
+_LISTS = ("Action", "Resource")
+_DENY_ALL = {"Effect": "Deny", "Action": "s3:*", "Resource": _ARN + "*"}
+
+
+def read_statements(text: str, *, has_variables: bool = False) -> list[Statement]:
+    """Return the statements of a valid policy, or of "", in the syntax of the current version."""
+    document = json.loads(text or "{}")
+    if document.get("Version") != _VERSION and not has_variables:
+        document = json.loads(without_variables(json.dumps(document)))
+    return _as_list(document.get("Statement") or [])
+
+
+def write_statements(statements: Iterable[Statement]) -> str:
+    """Return a policy without repeated statements, or "" if there are none."""
+    unique = list({json.dumps(each, sort_keys=True): each for each in statements}.values())
+    return json.dumps({"Version": _VERSION, "Statement": unique}) if unique else ""
+
+
+def is_valid(statement: Statement, bucket: str) -> bool:
+    """Return True if the policy of a bucket may have this statement."""
+    try:
+        parse_policy(write_statements([statement]), bucket)
+    except PolicyError:
+        return False
+    return True
+
+
+def is_deny(statement: Statement) -> bool:
+    """Return True unless a statement allows something."""
+    return statement.get("Effect") != "Allow"
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def intersect(first: list[Statement], second: list[Statement]) -> list[Statement]:
+    """Return statements that allow only what both lists allow, and deny what either denies."""
+    found = []
+    for statement in first:
+        if is_deny(statement) or statement in second:
+            found.append(statement)
+        else:
+            found += filter(None, (_overlap(statement, other) for other in second))
+    return found + [each for each in second if is_deny(each) and each not in first]
+
+
+def _overlap(first: Statement, second: Statement) -> Statement | None:
+    common = dict(first)
+    for name in sorted({*first, *second} - {"Sid"}):
+        if first.get(name) == second.get(name):
+            continue
+        if name == "Condition" and not (first.get(name) and second.get(name)):
+            common[name] = first.get(name) or second.get(name) or {}
+        elif name == "Principal" and (keys := _common(_keys_of(first), _keys_of(second))):
+            common[name] = {"AWS": keys}
+        elif name in _LISTS and (items := _common(first.get(name, []), second.get(name, []))):
+            common[name] = items
+        else:
+            return None
+    return common
+
+
+def _keys_of(statement: Statement) -> list[str]:
+    principal = statement.get("Principal", {})
+    named = _as_list(principal.get("AWS", []) if isinstance(principal, dict) else principal)
+    return [each for each in named if each == "*" or not each.endswith("*")]
+
+
+def _common(first: str | list[str], second: str | list[str]) -> list[str]:
+    """Return the patterns of each list that a pattern of the other one covers."""
+    return sorted(
+        {
+            item
+            for items, patterns in ((first, second), (second, first))
+            for item in _as_list(items)
+            for pattern in _as_list(patterns)
+            if item == pattern or (pattern.endswith("*") and item.startswith(pattern[:-1]))
+        }
+    )
+
+
+def intersect_key_policies(first: KeyPolicy | None, second: KeyPolicy | None) -> KeyPolicy | None:
+    """Return an identity policy that allows only what both allow."""
+    if first == second:
+        return first
+    both = [each for each in (first, second) if each is not None]
+    users = {each.minio_user for each in both}
+    statements = intersect(_read_documents(first), _read_documents(second))
+    if len(users) > 1:
+        statements = [_DENY_ALL]  # The same statement may mean something else in each policy.
+    sessions = [_read_session(each) for each in both if each.session]
+    session = ""
+    if sessions:
+        session = write_statements(intersect(sessions[0], sessions[-1]) or [_DENY_ALL])
+    for policy in both:
+        if _read_documents(policy) == statements and _read_session(policy) == read_statements(
+            session
+        ):
+            return policy
+    documents = (("restored", write_statements(statements)),) if statements else ()
+    user = max(users)  # An imported key without statements may do less than one without a policy.
+    return KeyPolicy(documents, session, user) if documents or session or user else None
+
+
+def _read_documents(policy: KeyPolicy | None) -> list[Statement]:
+    if policy is None:
+        return []
+    return [
+        statement
+        for _, text in policy.documents
+        for statement in read_statements(text, has_variables=bool(policy.minio_user))
+    ]
+
+
+def _read_session(policy: KeyPolicy) -> list[Statement]:
+    return read_statements(policy.session, has_variables=bool(policy.minio_user))
+
+
+def rename(statement: Statement, old: str, new: str) -> Statement:
+    """Return a statement that says about the bucket `new` what this one says about `old`.
+
+    Raises `PolicyError`.
+    """
+    if not set(new).isdisjoint("*?$"):
+        raise PolicyError("A policy cannot name a bucket with *, ? or $ in its name.")
+    element = "NotResource" if "NotResource" in statement else "Resource"
+    return {**statement, element: [_ARN + new + path for path in sorted(_paths(statement, old))]}
+
+
+def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
+    """Return what the resources match in a bucket: "" for itself, and "/PATTERN" for files."""
+    found = set()
+    for resource in _as_list(statement.get("NotResource") or statement.get("Resource") or []):
+        pattern = resource.removeprefix(_ARN)
+        if user:
+            pattern = pattern.replace("${aws:username}", user)
+        if any(not rest.strip("*") for rest in _consume(pattern, bucket)):
+            found.add("")
+        found |= {f"/{rest}" for rest in _consume(pattern, f"{bucket}/")}
+    return found
+
+
+def _consume(pattern: str, text: str) -> set[str]:
+    """Return the patterns that the rest of a resource may match if it begins with `text`."""
+
+    def step(rest: str, character: str) -> Iterator[str]:
+        if rest.startswith("*"):
+            yield rest
+            rest = rest.lstrip("*")
+        if rest.startswith("${"):
+            raise PolicyError(f"A variable in {pattern!r} may stand for the name of the bucket.")
+        if rest[:1] in ("?", character):
+            yield rest[1:]
+
+    rests = {pattern}
+    for character in text:
+        rests = {after for rest in rests for after in step(rest, character)}
+    return rests
+
+
+def confine_key(key_id: str, policy: KeyPolicy, old: str, new: str) -> list[Statement] | None:
+    """Return the bucket policy statements with which a key may do no more in `new` than in `old`.
+
+    Return None if its identity policy treats both names alike.
+    """
+    principal, user = {"Principal": {"AWS": key_id}}, policy.minio_user or key_id
+    locked_out: list[Statement] = [{**_DENY_ALL, **principal}]
+    added, differs = [], False
+    try:
+        for statement in (*_read_documents(policy), *_read_session(policy)):
+            before, after = _paths(statement, old, user), _paths(statement, new, user)
+            differs |= before != after
+            restricts = is_deny(statement) != bool(statement.get("NotResource"))
+            if before <= after if restricts else after <= before:
+                continue
+            moved = {**rename(statement, old, new), **principal}
+            if not is_deny(statement) or policy.minio_user or not is_valid(moved, new):
+                return locked_out
+            added.append(moved)
+    except PolicyError:
+        return locked_out
+    return added if differs else None

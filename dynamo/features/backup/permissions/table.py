@@ -1,0 +1,197 @@
+"""Reads the permissions in the bucket table, and applies the changes of a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Literal
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.errors import BadRequest, BucketExists, Refused, TooLarge
+from dynamo.features.access.rules.entries import (
+    FORMER_ADMIN,
+    NAME_BYTES_MAX,
+    decode_key,
+    key_entry_name,
+    key_id_of,
+    right_of,
+)
+from dynamo.features.backup.permissions.history import TRACKED, name_in
+from dynamo.features.backup.permissions.settings import DOCUMENTS, read_settings
+from dynamo.features.backup.permissions.stored import (
+    PUBLIC,
+    RESTORED,
+    AccessChange,
+    AccessOrigin,
+    BucketAccess,
+    EntryChange,
+    EntryOrigin,
+    EntryState,
+    Permissions,
+)
+from dynamo.features.backup.rules.saved import with_fields
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, require_generation
+from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_right
+from dynamo.kernel.wire.protocol import IDENTITY_POLICIES
+
+_SOURCE = ADMIN + "/restored/"
+
+
+def read_permissions(states: Sequence[Bucket], *, requires_keys: bool) -> Permissions:
+    """Return the permissions in the bucket table, with those of deleted buckets."""
+    buckets = [state for state in states if state.generation and not state.is_entry]
+    names = {
+        Bucket(state.name, generation).bucket_id: state.name
+        for state in buckets
+        for generation in range(1, state.generation + 1)
+    }
+    return Permissions(
+        tuple(_describe_entries(states, {b"": "", **names})),
+        tuple(
+            _describe_bucket(bucket)
+            for state in buckets
+            for bucket in {state.bucket_id: state, **state.stored_buckets()}.values()
+        ),
+        tuple(s.name.removeprefix(FORMER_ADMIN) for s in states if s.name.startswith(FORMER_ADMIN)),
+        requires_keys,
+        {
+            int(state.name.removeprefix(_SOURCE)): int(state.properties.entry)
+            for state in states
+            if state.is_there and state.name.startswith(_SOURCE)
+        },
+    )
+
+
+def _describe_entries(states: Sequence[Bucket], names: dict[bytes, str]) -> Iterator[EntryState]:
+    for state in states:
+        bucket_id = bucket_id_of_right(state.name) or b""
+        if state.generation and state.name.startswith(TRACKED) and bucket_id in names:
+            origin = _origin_of(state)
+            yield EntryState(
+                name=name_in(state.name, b""),
+                bucket=names[bucket_id],
+                bucket_id=bucket_id,
+                content=state.properties.entry,
+                is_deleted=state.deleted,
+                created_ms=state.created_ms,
+                made=origin.made,
+                stamp=state.stamp,
+                revoked=state.stamp if state.deleted else state.since,
+                births=origin.births,
+                restored=_stamp_of(state, RESTORED),
+            )
+
+
+def _origin_of(entry: Bucket) -> EntryOrigin:
+    if text := entry.properties.document(RESTORED):
+        return msgspec.json.decode(text, type=EntryOrigin)
+    return EntryOrigin((), max(entry.made, entry.since + 1))
+
+
+def _stamp_of(state: Bucket, *names: str) -> int:
+    return max((each.stamp for each in state.properties.documents if each.name in names), default=0)
+
+
+def _describe_bucket(bucket: Bucket) -> BucketAccess:
+    revision = max(bucket.stamp, _stamp_of(bucket, *DOCUMENTS))
+    origin = bucket.properties.document(RESTORED)
+    return BucketAccess(
+        bucket.name,
+        bucket.bucket_id,
+        bucket.created_ms,
+        read_settings(bucket.properties.public, bucket.properties.document),
+        revision,
+        msgspec.json.decode(origin, type=AccessOrigin) if origin else None,
+        is_local=revision > _stamp_of(bucket, RESTORED),
+    )
+
+
+@attrs.frozen
+class PermissionTable:
+    """Applies the changes of a restore. Each of them may be repeated."""
+
+    buckets: BucketCoordinator
+
+    async def change_entry(self, change: EntryChange) -> Literal["restored", "differs"]:
+        """Store a key, a grant or a tombstone with its original stamps."""
+        buckets, wanted = self.buckets, change.wanted
+        name = name_in(wanted.name, wanted.bucket_id)
+        right = right_of(name)
+        if not (right or key_id_of(name)) or len(name.encode()) > NAME_BYTES_MAX:
+            raise BadRequest("bad_body", f"{name[:60]!r} is neither an access key nor a grant.")
+        if right is None:
+            self._check_key(wanted)
+        holder = right and await buckets.latest(key_entry_name(right.key_id))
+        if holder and holder.deleted and not wanted.is_deleted:
+            return "differs"
+        known = await buckets.latest(name)
+        if known.stamp != change.seen:
+            is_repeated = (known.stamp, known.deleted) == (wanted.stamp, wanted.is_deleted)
+            return "restored" if is_repeated else "differs"
+        state = _follow(known, wanted)
+        buckets.limits.require_room(buckets.table.live, buckets.table.sizes, known, state)
+        await buckets.register.publish(state, self._deadline())
+        return "restored"
+
+    def _check_key(self, entry: EntryState) -> None:
+        try:
+            key = decode_key(entry.content)
+        except msgspec.MsgspecError as error:
+            raise BadRequest("bad_body", f"An access key is not valid: {error}.") from None
+        if key.policy and not entry.is_deleted:
+            self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
+
+    async def change_access(self, bucket: Bucket, change: AccessChange) -> None:
+        """Replace all access settings in one step, since a mix of old and new may allow more."""
+        buckets = self.buckets
+        texts = {name: change.wanted.get(name, "") for name in DOCUMENTS}
+        texts[RESTORED] = msgspec.json.encode(change.origin).decode()
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            if _describe_bucket(state).settings not in (change.seen, change.wanted):
+                text = "Its access settings changed during the restore. Run the command again."
+                raise Refused("settings_changed", text)
+            properties = with_fields(state.properties, {PUBLIC: change.wanted.get(PUBLIC)})
+            properties = properties.with_documents(stamp, texts)
+            if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
+                raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
+            return state.change(stamp, properties)
+
+        read = partial(buckets.latest, bucket.name)
+        await buckets.ballots.change(bucket, derive, self._deadline(), read)
+
+    async def retire_token(self, digest: str) -> Literal["restored", "differs"]:
+        """Record that an admin token was replaced. Return "differs" if the cluster is using it."""
+        if (await self.buckets.latest(ADMIN)).properties.entry.hex() == digest:
+            return "differs"
+        with suppress(BucketExists):
+            await self.buckets.make(FORMER_ADMIN + digest, BucketProperties(), change=False)
+        return "restored"
+
+    async def record_source(self, birth: int, time_ms: int) -> None:
+        """Store an item of `Permissions.sources`."""
+        content = BucketProperties(entry=b"%d" % time_ms)
+        await self.buckets.make(f"{_SOURCE}{birth}", content, change=True)
+
+    def _deadline(self) -> float:
+        return self.buckets.clock.seconds() + self.buckets.defaults.timeout
+
+
+def _follow(known: Bucket, wanted: EntryState) -> Bucket:
+    """Return a state that supersedes `known`, even if its stamp is lower."""
+    origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
+    content = BucketProperties(entry=wanted.content)
+    properties = content.with_documents(wanted.stamp, {RESTORED: origin})
+    if known.is_there and wanted.is_deleted:
+        return replace(known.delete(wanted.stamp), properties=properties)
+    if known.is_there and wanted.stamp > known.stamp and wanted.revoked == known.since:
+        # Within a generation, a concurrent revocation wins.
+        return known.change(wanted.stamp, properties)
+    require_generation(known)
+    created = known.create(wanted.stamp, wanted.created_ms, properties)
+    return replace(created, deleted=wanted.is_deleted, since=wanted.revoked)

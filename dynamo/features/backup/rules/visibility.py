@@ -1,0 +1,41 @@
+"""Checks that clients get the restored files when they ask for them by name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Literal
+
+from dynamo.features.backup.rules.restoring import CurrentFile, current_versions
+from dynamo.features.backup.rules.saved import SavedRecord
+from dynamo.features.lifecycle.rules import decode_rules, expiry_of
+
+Obstacle = Literal["marker", "version", "lifecycle"]
+
+
+def find_obstacles(
+    saved: Iterable[SavedRecord], held: Iterable[SavedRecord], lifecycle: str, now_ms: int
+) -> Iterator[tuple[str, Obstacle]]:
+    """Yield the saved files that something newer hides, or that a lifecycle rule has expired.
+
+    Both listings are sorted by name. In a dry run, `held` lacks what would be restored.
+    """
+    present = current_versions(held)
+    other = next(present, None)
+    for file in current_versions(saved):
+        while other is not None and other.key < file.key:
+            other = next(present, None)
+        if file.is_deleted:
+            continue
+        current = file
+        if other is not None and other.key == file.key and other.rank >= file.rank:
+            current = other
+        # Another content under the same version id is reported when the record is sent.
+        if current.version_id != file.version_id and current.content != file.content:
+            yield file.key, "marker" if current.is_deleted else "version"
+        elif lifecycle and _is_expired(current, lifecycle, now_ms):
+            yield file.key, "lifecycle"
+
+
+def _is_expired(file: CurrentFile, lifecycle: str, now_ms: int) -> bool:
+    expiry = expiry_of(decode_rules(lifecycle), file.key, file.as_version())
+    return expiry is not None and expiry[0] <= now_ms
