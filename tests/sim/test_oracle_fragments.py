@@ -1,0 +1,30 @@
+"""The oracle allows freeing fragments during a removal only for a version that was replaced."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from dynamo.kernel.model.record import Record, Version
+from dynamo.sim.oracle.disk_mirror import Mirror
+from dynamo.sim.oracle.fragments import FragmentChecks
+
+CODED = Record({"a": 2}, (Version("a", 2, 1, b"w", 2, "", chunks=(b"c", b"d"), coded=True),))
+
+
+@pytest.mark.parametrize(
+    ("given_up", "remaining", "is_violation"),
+    [
+        ({"n1"}, Record({"a": 2}), False),
+        (set(), Record({"a": 2}), True),
+        ({"n1"}, Record({"a": 1}), True),
+        ({"n1"}, CODED, True),
+    ],
+)
+def test_a_coded_version_without_fragments(given_up, remaining, is_violation) -> None:
+    registry = Mock(mirrors={"n1": Mirror({b"row": CODED}), "n2": Mirror({b"row": remaining})})
+    registry.is_gone.return_value, registry.locate().bucket.bucket_id = False, b"b"
+    checks = FragmentChecks(registry, spare={b"b": 1}, given_up=given_up)
+    checks.committed("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
+    assert registry.broken.called == is_violation
