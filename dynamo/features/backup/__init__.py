@@ -1,9 +1,10 @@
 """Backups: all of a running cluster in a folder, and back (docs/internals/features/backup.md).
 
-The command does the work and holds the folder. The nodes only answer it, and remember nothing.
+The command does the work and holds the folder. The nodes keep no session for it.
 
     api            the routes that the command calls
     catalog        buckets, keys and rights, out of the cluster and into it
+    monitoring     the time of the last backup, and its metrics; `status_line` prints it
     reading        records and their contents, out of the cluster
     writing        the same, into it
     rules/         what is saved and sent, the format of the folder, and what a restore may change

@@ -54,7 +54,7 @@ def test_a_later_run_reads_only_what_has_changed(old, new, monkeypatch):
     fill(old.s3)
     old.run("make dir")
     assert "added" not in old.counts("make dir")
-    assert old.asked == {"catalog": 2, "changes": 1}
+    assert old.asked == {"catalog": 2, "changes": 1, "last": 1}
     old.s3.put("07", b"changed")
     old.s3.put("large", LARGE, x_amz_meta_a="b")
     old.run("make dir")
@@ -132,7 +132,7 @@ def test_an_interrupted_run_leaves_no_state_and_the_next_goes_on(old, new, monke
 
     old.before = interrupt
     old.run("make dir", 1)
-    assert "has no state" in new.run("restore dir", 3).stderr
+    assert "has no snapshot" in new.run("restore dir", 3).stderr
     old.before = lambda route, body: None
     old.run("make dir")
     assert old.asked["records"] == 2
@@ -223,9 +223,10 @@ def test_deleted_files_stay_for_the_time_to_keep_even_after_a_long_pause(old):
     old.run(f"restore dir {BUCKET} --dry-run", 0, "--as-of", advice)
     pass_days(old, 2)
     with open_to_read(Path("dir"), passphrase):
-        assert "a restore is running" in old.run("make dir").stderr
+        assert "a restore is running" in old.run("make dir --yes").stderr
+    assert "needs confirmation" in old.run("make dir").stderr
     assert pieces()
-    assert "Dropped 1 old state" in old.run("make dir").stderr
+    assert "Pruned 1 snapshot" in old.run("make dir --yes").stderr
     assert pieces() == []
 
 
@@ -238,10 +239,10 @@ def test_dropping_keeps_what_later_states_need_and_stops_at_damage(old, new):
     newest, before = max(Path("dir/states").iterdir()), pieces()
     sound = newest.read_bytes()
     newest.write_bytes(sound[:-1])
-    assert "Old states stay, because states/" in old.run("make dir").stderr
+    assert f"{newest.name} is damaged" in old.run("make dir").stderr
     assert set(pieces()) >= set(before)
     newest.write_bytes(sound)
-    assert "Dropped 1 old state" in old.run("make dir").stderr
+    assert "Pruned 1 snapshot" in old.run("make dir").stderr
     assert not set(pieces()) >= set(before)
     old.run("check dir")
     new.run("restore dir")
@@ -303,9 +304,9 @@ def test_a_full_disk_ends_the_run_and_harms_no_state(old, monkeypatch):
 
     with monkeypatch.context() as patch:
         patch.setattr("os.fsync", full)
-        assert "Make room on its disk" in old.run("make dir", 1).stderr
+        assert "Free some space" in old.run("make dir", 1).stderr
     assert not list(Path("dir/tmp").iterdir())
-    assert "1 state" in old.run("check dir").stderr
+    assert "1 snapshot" in old.run("check dir").stderr
 
 
 def test_mistakes_change_nothing(old, monkeypatch):

@@ -1,4 +1,4 @@
-"""The rules for pages, old states and siblings."""
+"""The rules for pages and siblings."""
 
 from __future__ import annotations
 
@@ -38,13 +38,6 @@ def test_a_file_counts_for_each_range_that_may_have_one_of_its_versions():
             records = (key, *(f"{key}\0#{n}" for n in range(4)))
             may_have = any(after < name and (until is None or name <= until) for name in records)
             assert states.has_file_in([key], after, until) == may_have, (key, after)
-
-
-def test_a_state_is_dropped_only_when_the_next_is_old_enough():
-    assert states.states_to_drop([0], 30, 1000) == []
-    assert states.states_to_drop([0, 990], 30, 1000) == []
-    assert states.states_to_drop([0, 970], 30, 1000) == []
-    assert states.states_to_drop([0, 969, 970, 971], 30, 1000) == [0, 969]
 
 
 def test_a_bundle_is_thin_below_a_quarter():

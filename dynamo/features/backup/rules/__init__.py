@@ -2,7 +2,8 @@
 
 saved        files, buckets and keys, as they are sent and stored
 exchange     the requests of the command, and the answers of a node
-states       the states of a backup, their pages, and when one is dropped
+states       the snapshots of a backup, and their pages
+retention    when a snapshot expires, and when pruning needs confirmation
 cipher       the header of a folder, and the encryption of all else
 restoring    what a restore brings back, and what it leaves alone
 """

@@ -1,7 +1,7 @@
 """The header of a backup, and the encryption of all its other files.
 
 A random *master key* encrypts them with AES-256-GCM. The header has that key, encrypted under one
-that scrypt (RFC 7914) derives from the passphrase. The name of a piece is a keyed hash of its
+that scrypt (RFC 7914) derives from the passphrase. The name of a blob is a keyed hash of its
 digest, so that nobody can find out without the passphrase if a backup has a known file.
 """
 
@@ -22,8 +22,8 @@ FORMAT = 1
 """The number of the format on disk. A change that an earlier release would misread takes the next
 one, and each release reads all earlier ones."""
 
-COST = 16
-"""The logarithm of scrypt's N for a new backup. It takes 64 MiB."""
+COST = 17
+"""The logarithm of scrypt's N for a new backup. It takes 128 MiB, the minimum of OWASP."""
 
 KEY_BYTES, NONCE_BYTES, TAG_BYTES = 32, 12, 16
 SEAL_BYTES = NONCE_BYTES + TAG_BYTES
@@ -60,7 +60,7 @@ class BackupCipher:
         self._random_bytes = random_bytes
 
     def name(self, digest: bytes) -> str:
-        """Return the name of the file for the piece with this digest."""
+        """Return the name of the file for the blob with this digest."""
         return blake3(digest, key=self._naming).hexdigest()
 
     def seal(self, data: bytes, label: str) -> bytes:

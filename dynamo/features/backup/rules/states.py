@@ -1,9 +1,10 @@
-"""The states of a backup, their pages, and when a state is dropped.
+"""The snapshots of a backup, and their pages.
 
-    state ──▶ indexes ──▶ pages ──▶ chunks of large files, and bundles of small ones
+    snapshot ──▶ indexes ──▶ pages ──▶ chunks of large files, and bundles of small ones
 
-All but the state are *pieces*, which are named by their content and never change. So states share
-what they have in common. The structs are a part of the format on disk.
+All but the snapshot are *blobs*, which are content-addressed and immutable, so snapshots share
+what they have in common. The structs are part of the on-disk format, which calls a snapshot a
+`state` and a blob a `piece`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
 
 import msgspec
 
@@ -20,7 +20,7 @@ from dynamo.features.backup.rules.saved import Catalog, SavedBucket, SavedRecord
 
 DAY_MS = 86_400_000
 KEEP_MS = 30 * DAY_MS
-"""The usual time for which a state stays after the next one was made."""
+"""The usual time for which a snapshot stays after the next one was made."""
 
 PAGE_VERSIONS, PAGE_SMALL_BYTES, PAGE_LARGE_BYTES = 1000, 8 << 20, 256 << 20
 """A page is full with so many versions, or with so many bytes of small or of large files."""
@@ -51,7 +51,7 @@ class StoredPage(msgspec.Struct, frozen=True):
     """The content of a page."""
 
     needs: list[StoredPiece]
-    """The pieces that its records name."""
+    """The blobs that its records name."""
 
     records: bytes
     """A list of `SavedRecord`, compressed by zlib."""
@@ -71,7 +71,7 @@ class BucketState(msgspec.Struct, frozen=True):
     """The last time at which all records were compared with the cluster."""
 
     problem: str = ""
-    """The reason why the bucket was not read to its end. The rest is as in the state before."""
+    """The reason why the bucket was not read to its end. The rest is as in the snapshot before."""
 
 
 class BackupState(msgspec.Struct, frozen=True):
@@ -85,32 +85,23 @@ class BackupState(msgspec.Struct, frozen=True):
     """It has no buckets."""
 
     buckets: tuple[BucketState, ...]
+    is_checkpoint: bool = False
+    """True in the file `unfinished`, which must not pass for a result."""
 
 
 def name_state(time_ms: int) -> str:
-    """Return the name of a state's file."""
+    """Return the name of a snapshot's file."""
     return f"{_EPOCH + time_ms * _MS:%Y-%m-%dT%H-%M-%S}.{time_ms % 1000:03}Z"
 
 
 def time_of_state(name: str) -> int | None:
-    """Return the time in the name of a state's file, or None for any other name."""
+    """Return the time in the name of a snapshot's file, or None for any other name."""
     try:
         then = datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%fZ").replace(tzinfo=UTC)
     except ValueError:
         return None
     time_ms = (then - _EPOCH) // _MS
     return time_ms if name_state(time_ms) == name else None
-
-
-def states_to_drop(times: Sequence[int], keep_ms: int, now_ms: int) -> list[int]:
-    """Return the times of the states that are due, from the sorted times of all.
-
-    The time to keep a state begins when the next one is made. So a run after a long pause does not
-    drop the only state from before a loss. To drop costs a look at all pieces, so it waits until
-    the oldest state is a thirtieth overdue.
-    """
-    due = [(old, now_ms - new - keep_ms) for old, new in pairwise(times) if new + keep_ms <= now_ms]
-    return [old for old, _ in due] if due and due[0][1] >= keep_ms // 30 else []
 
 
 def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
@@ -139,7 +130,7 @@ def _share_of_page(record: SavedRecord) -> float:
 
 
 def pieces_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
-    """Return the pieces that have the contents of these records, each once."""
+    """Return the blobs that have the contents of these records, each once."""
     found: dict[StoredPiece, None] = {}
     for record in records:
         for version in record.versions:
@@ -152,7 +143,7 @@ def pieces_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
 def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
     """Return the bundles of which these records use less than a quarter.
 
-    Their contents are bundled anew, so that a few old files do not keep much room for good.
+    Their contents are repacked, so that a few old files do not pin much space.
     """
     used = Counter[StoredPiece]()
     for record in records:

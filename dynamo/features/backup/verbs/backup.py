@@ -1,147 +1,169 @@
-"""The subcommands of `dynamo backup`."""
+"""The command group `dynamo backup`, and its subcommands that need no cluster."""
 
 from __future__ import annotations
 
 import json
-from contextlib import closing
-from itertools import groupby
 from pathlib import Path
+from typing import Any
 
 import click
 
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import RETENTION
-from dynamo.client.session import Session, with_cluster
+from dynamo.client.session import Session, confirm, with_yes
 from dynamo.client.terminal import Bar, print_table
 from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.features.backup.rules.states import KEEP_MS, name_state
 from dynamo.features.backup.verbs import pages
 from dynamo.features.backup.verbs.arguments import ask_passphrase, require_snapshots, with_folder
 from dynamo.features.backup.verbs.check import find_faults, read_pieces
 from dynamo.features.backup.verbs.folder import (
+    STATES,
+    BackupFolder,
     PieceDamaged,
+    open_to_prune,
     open_to_read,
-    open_to_write,
 )
-from dynamo.features.backup.verbs.link import ClusterLink
-from dynamo.features.backup.verbs.make import BackupRun
-from dynamo.features.backup.verbs.progress import (
-    BackupProgress,
-    name_amount,
-    name_counts,
-    name_time,
-    say,
-)
+from dynamo.features.backup.verbs.make_command import make
+from dynamo.features.backup.verbs.progress import BackupProgress, Warnings, name_time, say
+from dynamo.features.backup.verbs.pruning import PrunePlan, Pruner
 from dynamo.features.backup.verbs.restore_command import restore
 from dynamo.text.moments import timestamp
-from dynamo.text.phrases import names, number, size, spoken_count, spoken_size, spoken_time
+from dynamo.text.phrases import names, number, size, spoken_count, spoken_size
+
+_with_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
-@click.group(cls=GroupWithOtherNames)
+@click.group(cls=GroupWithOtherNames, commands=[make, restore])
 def command() -> None:
-    """Save all of a cluster in a folder, and bring it back.
+    """Back up a cluster to a directory, and restore it.
 
-    A backup is encrypted. Its passphrase is taken from DYNAMO_BACKUP_PASSPHRASE, or asked for.
-    Without it, nobody can open the backup.
+    A backup is encrypted, and cannot be opened without its passphrase. The passphrase is read from
+    DYNAMO_BACKUP_PASSPHRASE, or from the terminal.
     """
 
 
 @command.command()
 @with_folder
-@click.option(
-    "--keep",
-    type=RETENTION,
-    help="Drop a state so long after the next one was made. At first 30d, then as last time.",
-)
-@click.option("--compare", is_flag=True, help="Look at each file, not only at the changed ones.")
-@click.option(
-    "--new-cluster", is_flag=True, help="This cluster has taken the place of the one in DIR."
-)
-@with_cluster
-def make(session: Session, path: Path, keep: int | None, compare: bool, new_cluster: bool) -> None:
-    """Add the present state of the cluster to a backup, or begin one.
-
-    This saves all buckets with their files, versions and settings, and all access keys. It reads
-    only what the backup lacks, also after an interruption. It needs the admin token.
-    """
-    with closing(ClusterLink(session)) as link:
-        catalog = link.read_catalog()
-        with open_to_write(path, ask_passphrase) as folder:
-            if not folder.list_states():
-                say(f"This is the first backup in {path}. Keep its passphrase in another place.")
-            with Bar(session.timing, in_bytes=True) as bar:
-                progress = BackupProgress(bar)
-                run = BackupRun(link, folder, progress, catalog, compare)
-                state = run.run(keep and keep * 1000, is_new_cluster=new_cluster)
-            totals = pages.add_up(folder, state.buckets)
-    unread = name_counts(progress.counts, gaps="file", buckets="bucket")
-    if session.as_json:
-        told = {"time": timestamp(state.time_ms), "complete": not unread, "added": folder.added}
-        click.echo(json.dumps({**told, "files": totals.versions, "bytes": totals.size}))
-    if unread:
-        raise Failure(
-            f"The backup is not complete: {unread} could not be read. All else is saved, and so is "
-            "what the backup had of these. Look at `dynamo status`, and run the command again."
-        )
-    say(
-        f"Saved {spoken_count(len(state.buckets), 'bucket')}: "
-        f"{name_amount(totals.versions, totals.size)}. New in {path}: {spoken_size(folder.added)}. "
-        f"Earlier states stay for {spoken_time(state.keep_ms / 1000)}."
-    )
-
-
-@command.command()
-@with_folder
+@_with_json
 @click.pass_obj
-def ls(session: Session, path: Path) -> None:
-    """List the states in a backup."""
-    rows = []
+def ls(session: Session, path: Path, as_json: bool) -> None:
+    """List the snapshots in a backup, oldest first."""
     with open_to_read(path, ask_passphrase) as folder:
-        for time_ms in require_snapshots(folder):
-            time = name_time(time_ms, session.timing.wall())
-            try:
-                state = folder.read_state(time_ms)
-            except PieceDamaged:
-                rows.append((time, "", "", "", "", "damaged"))
-                continue
-            totals = pages.add_up(folder, state.buckets)
-            has_gaps = totals.gaps or any(bucket.problem for bucket in state.buckets)
-            sums = number(len(state.buckets)), number(totals.versions), size(totals.size)
-            rows.append((time, state.catalog.cluster, *sums, "not complete" if has_gaps else ""))
+        found = {each: _describe(folder, each) for each in require_snapshots(folder)}
+    if as_json:
+        click.echo(json.dumps({"snapshots": list(found.values())}))
+        return
+    rows = [
+        (
+            name_time(time_ms, session.timing.wall()),
+            each["cluster"] or "",
+            number(each["buckets"]),
+            number(each["files"]),
+            "" if each["damaged"] else size(each["bytes"]),
+            "damaged" if each["damaged"] else "" if each["complete"] else "not complete",
+        )
+        for time_ms, each in found.items()
+    ]
     print_table(("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", ""), rows, "BUCKETS FILES SIZE")
 
 
+def _describe(folder: BackupFolder, time_ms: int) -> dict[str, Any]:
+    try:
+        snapshot = folder.read_state(time_ms)
+        is_complete = pages.is_complete(folder, snapshot)
+    except PieceDamaged:
+        unknown = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
+        return {"time": timestamp(time_ms), "complete": False, "damaged": True, **unknown}
+    totals = pages.add_up(folder, snapshot.buckets)
+    return {
+        "time": timestamp(time_ms),
+        "complete": is_complete,
+        "damaged": False,
+        "cluster": snapshot.catalog.cluster,
+        "buckets": len(snapshot.buckets),
+        "files": totals.versions,
+        "bytes": totals.size,
+        "keep_s": snapshot.keep_ms // 1000,
+    }
+
+
 @command.command()
 @with_folder
+@_with_json
 @click.pass_obj
-def check(session: Session, path: Path) -> None:
-    """Read a backup through, and say if it can be restored.
+def check(session: Session, path: Path, as_json: bool) -> None:
+    """Verify all data in a backup, and report whether it can be restored.
 
-    This needs no cluster. The next `dynamo backup make` writes anew what is found damaged.
+    This needs no cluster. The next `dynamo backup make` rewrites the blobs that are found damaged.
     """
-    now = session.timing.wall()
+    now, warnings = session.timing.wall(), Warnings()
+    damaged, incomplete = set[int](), set[int]()
     with open_to_read(path, ask_passphrase) as folder, Bar(session.timing, in_bytes=True) as bar:
-        times, progress, damaged = require_snapshots(folder), BackupProgress(bar), []
+        times, progress = require_snapshots(folder), BackupProgress(bar)
         read_pieces(folder, progress)
-        for time_ms, faults in groupby(find_faults(folder, times[::-1]), lambda fault: fault[0]):
-            for _, is_damage, text in faults:
-                if is_damage and time_ms not in damaged:
-                    damaged.append(time_ms)
-                if is_damage or time_ms == times[-1]:
-                    kind = "newest" if time_ms == times[-1] else "older"
-                    progress.count(kind, line=f"State of {name_time(time_ms, now)}: {text}")
-        headers = folder.damaged_headers()
+        for time_ms, is_damage, text in find_faults(folder, times[::-1]):
+            (damaged if is_damage else incomplete).add(time_ms)
+            if is_damage or time_ms == times[-1]:
+                kind = "newest" if time_ms == times[-1] else "older"
+                progress.count(kind, line=f"Snapshot of {name_time(time_ms, now)}: {text}")
+        files = [*folder.damaged_headers(), *(f"{STATES}/{name_state(t)}" for t in sorted(damaged))]
+        if folder.read_unfinished() is not None:
+            warnings.add("The latest `dynamo backup make` has failed, or is still running.")
+    if older := [name_time(each, now) for each in sorted(incomplete - {times[-1]})]:
+        warnings.add(f"These older snapshots are not complete: {names(older)}.")
+    if progress.counts["corrupt"] and not damaged:
+        warnings.add("Blobs that no snapshot references are corrupt. Check this disk.")
+    if as_json:
+        result = {
+            "ok": not files and not progress.counts["newest"],
+            "snapshots": len(times),
+            "newest": timestamp(times[-1]),
+            "damaged": files,
+            "warnings": warnings.texts,
+        }
+        click.echo(json.dumps(result))
+    damage = f" Damaged: {names(files)}. Do not trust this disk." * bool(files)
     if progress.counts["newest"]:
         raise Failure(
-            "The newest state cannot be restored whole. While the cluster has the files, "
-            "`dynamo backup make` reads them again." + " Do not trust this disk." * bool(damaged)
+            "The newest snapshot cannot be restored whole. If the cluster still has the files, "
+            f"`dynamo backup make` reads them again.{damage}"
         )
-    if damaged or headers:
-        what = [*headers, *(f"the state of {name_time(each, now)}" for each in damaged)]
-        raise Failure(f"The newest state is whole. Damaged: {names(what)}. Do not trust this disk.")
+    if damage:
+        raise Failure(f"The newest snapshot is intact.{damage}")
     say(
-        f"The backup is sound: {spoken_count(len(times), 'state')} in "
-        f"{spoken_size(progress.counts['bytes'])}. The newest is of {name_time(times[-1], now)}."
+        f"The backup is sound: {spoken_count(len(times), 'snapshot')} in "
+        f"{spoken_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
     )
 
 
-command.add_command(restore)
+@command.command()
+@with_folder
+@click.option("--keep", type=RETENTION, help="The retention for this run only, such as 7d.")
+@click.option("--dry-run", "is_dry_run", is_flag=True, help="Only show what has expired.")
+@with_yes
+@click.pass_obj
+def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes: bool) -> None:
+    """Delete expired snapshots and the leftovers of failed runs.
+
+    `dynamo backup make` prunes by itself. Use this if the disk is too full for that: it needs no
+    free space and no cluster. It asks first, and always keeps the newest complete snapshot.
+    """
+
+    def approve(plan: PrunePlan) -> bool:
+        say(f"{plan.summary} {plan.concern}".strip())
+        if not is_dry_run:
+            confirm("Prune?", yes)
+        return not is_dry_run
+
+    with open_to_prune(path, ask_passphrase) as folder:
+        newest, pruner = folder.read_newest(), Pruner(folder, int(session.timing.wall() * 1000))
+        usual_ms = KEEP_MS if newest is None else newest.keep_ms
+        pruner.prune(keep * 1000 if keep else usual_ms, usual_ms, approve)
+        if is_dry_run:
+            say("Nothing was deleted, because this is a dry run.")
+        elif not pruner.pruned:
+            if not folder.list_states():
+                confirm("There is no snapshot yet, so this deletes all saved data. Prune?", yes)
+            pruner.collect_garbage()
+            say("No snapshot has expired. A shorter --keep deletes more.")

@@ -1,12 +1,13 @@
-"""The work of `dynamo backup check`: read each piece, and see that each state has all it needs."""
+"""Verifies the blobs of a backup, and that each snapshot has all that it references."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 
+from dynamo.client.failure import Failure
 from dynamo.client.threads import work_on
-from dynamo.features.backup.rules.states import BackupState, PageEntry, pieces_of
+from dynamo.features.backup.rules.states import BackupState, PageEntry, name_state, pieces_of
 from dynamo.features.backup.verbs import pages
 from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
 from dynamo.features.backup.verbs.link import THREADS
@@ -16,11 +17,13 @@ DAMAGED_CONTENT = "Its content in the backup is damaged or missing."
 
 
 def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
-    """Read all pieces. The folder remembers the damaged ones."""
+    """Read all blobs. The folder remembers the damaged ones."""
 
     def read(found: tuple[str, int]) -> None:
-        with suppress(PieceDamaged):
+        try:
             folder.read_piece(found[0])
+        except PieceDamaged:
+            progress.count("corrupt")
         progress.advance(found[1])
         progress.count("bytes", found[1])
 
@@ -29,8 +32,18 @@ def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
     work_on(folder.list_pieces(), lambda: read, THREADS)
 
 
+def require_intact(folder: BackupFolder, time_ms: int) -> None:
+    """Raise `Failure` unless a snapshot's lists are readable, and all its blobs are present."""
+    for _, is_damage, text in find_faults(folder, [time_ms]):
+        if is_damage:
+            raise Failure(
+                f"The snapshot {name_state(time_ms)} is damaged, so nothing was pruned. {text} "
+                "Run `dynamo backup check`, then `dynamo backup make`."
+            )
+
+
 def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, bool, str]]:
-    """Yield each fault of these states: its state, True if it is a damage, and a sentence.
+    """Yield each fault of these snapshots: its snapshot, True if it is a damage, and a sentence.
 
     The other faults are what a run could not read from the cluster.
     """
@@ -46,7 +59,7 @@ def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, b
 def _check_state(
     folder: BackupFolder, state: BackupState, sound: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
-    """`sound` has the pages without a fault, which most states share."""
+    """`sound` has the pages without a fault, which most snapshots share."""
     for saved in state.buckets:
         name = saved.bucket.name
         if saved.problem:

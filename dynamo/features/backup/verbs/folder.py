@@ -1,7 +1,6 @@
 """The files of a backup (docs/internals/features/backup.md).
 
-No file is ever changed. Each is written under another name, synced, and then renamed. A state is
-written last, when all that it names is on the disk.
+Files are written atomically. A snapshot is written last, when all its blobs are on the disk.
 """
 
 from __future__ import annotations
@@ -9,9 +8,10 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import secrets
-import sys
-from collections.abc import Callable, Iterator
+import shlex
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -22,15 +22,30 @@ from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, TRY_LATER, WRONG_USE, 
 from dynamo.features.backup.rules import cipher
 from dynamo.features.backup.rules.saved import StoredPiece
 from dynamo.features.backup.rules.states import BackupState, name_state, time_of_state
+from dynamo.runtime.atomic_file import is_leftover, replace_file, sync_directory
 
 HEADERS = ("backup.json", "backup.json.copy")
 PIECES, STATES, DAMAGED, TEMPORARY = "pieces", "states", "damaged", "tmp"
 WRITERS, READERS = "writers.lock", "readers.lock"
-UNFINISHED, DROPPED = "unfinished", ".dropped"
+UNFINISHED, DIRTY = "unfinished", "dirty"
+DROPPED = ".dropped"
+"""The suffix of a snapshot that release 0.4 was pruning when it was interrupted."""
+
+DISK_FULL = "backup_disk_full"
+"""The code of the `Failure` for a full disk or an exceeded quota."""
 
 FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
 
-_OF_EMPTY = {"lost+found", TEMPORARY, WRITERS, READERS}
+_OF_EMPTY = {
+    "lost+found",
+    "@eaDir",
+    "#recycle",
+    "#snapshot",
+    ".DS_Store",
+    TEMPORARY,
+    WRITERS,
+    READERS,
+}
 """The names that a folder without a backup may have."""
 
 AskPassphrase = Callable[[bool], str]
@@ -47,20 +62,20 @@ class BackupFolder:
     def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
         self.path, self._cipher = path, keys
         self.added = 0
-        """The bytes of the pieces that were written."""
+        """The bytes of the blobs that were written."""
 
         self.damaged = set(_list(path / DAMAGED))
-        """The names of the pieces that were found damaged."""
+        """The names of the blobs that were found damaged."""
 
     def file_of(self, piece: StoredPiece) -> str:
-        """Return the name of a piece's file."""
+        """Return the name of a blob's file."""
         return self._cipher.name(piece.digest)
 
     def _place(self, name: str) -> str:
         return f"{self.path}/{PIECES}/{name[:2]}/{name}"
 
     def has(self, piece: StoredPiece) -> bool:
-        """Return True if a piece is there in its whole length, and is not known to be damaged."""
+        """Return True if a blob is there in its whole length, and is not known to be damaged."""
         name = self.file_of(piece)
         try:
             size = os.stat(self._place(name)).st_size
@@ -69,7 +84,7 @@ class BackupFolder:
         return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged
 
     def put(self, data: bytes) -> StoredPiece:
-        """Store a piece, unless it is there."""
+        """Store a blob, unless it is there."""
         piece = StoredPiece(blake3(data).digest(), len(data))
         if not self.has(piece):
             name = self.file_of(piece)
@@ -79,11 +94,11 @@ class BackupFolder:
         return piece
 
     def get(self, piece: StoredPiece) -> bytes:
-        """Return the content of a piece. Raises `PieceDamaged`."""
+        """Return the content of a blob. Raises `PieceDamaged`."""
         return self.read_piece(self.file_of(piece))
 
     def read_piece(self, name: str) -> bytes:
-        """Return the content of the piece in a file, and remember if it is damaged."""
+        """Return the content of the blob in a file, and remember if it is damaged."""
         data = self._cipher.open(_read(Path(self._place(name))), name)
         if data is not None and self._cipher.name(blake3(data).digest()) != name:
             data = None
@@ -93,7 +108,7 @@ class BackupFolder:
         return data
 
     def _mark(self, name: str, *, is_damaged: bool) -> None:
-        """Note if the next backup has to write a piece anew. The piece itself stays."""
+        """Note if the next backup has to rewrite a blob. The blob itself stays."""
         if is_damaged == (name in self.damaged):
             return
         mark = self.path / DAMAGED / name
@@ -107,30 +122,44 @@ class BackupFolder:
                 mark.unlink()
 
     def list_pieces(self) -> Iterator[tuple[str, int]]:
-        """Yield the name and the size of each file of a piece."""
+        """Yield the name and the size of each file of a blob."""
         for first in range(256):
-            with suppress(FileNotFoundError), os.scandir(self._place(f"{first:02x}")[:-2]) as found:
-                for each in found:
-                    if len(each.name) == 64 and each.name.startswith(f"{first:02x}"):
-                        with suppress(OSError):
-                            yield each.name, each.stat().st_size
+            for name in _list(self.path / PIECES / f"{first:02x}"):
+                if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{first:02x}"):
+                    try:
+                        size = os.stat(self._place(name)).st_size
+                    except OSError:
+                        size = 0  # A check must still try to read it.
+                    yield name, size
 
     def delete_piece(self, name: str) -> None:
-        """Delete a piece that no state needs."""
+        """Delete a blob that no snapshot references."""
         os.unlink(self._place(name))
         self._mark(name, is_damaged=False)
 
     def list_states(self) -> list[int]:
-        """Return the times of all states, the oldest first."""
+        """Return the times of all snapshots, the oldest first."""
         times = map(time_of_state, _list(self.path / STATES))
         return sorted(time_ms for time_ms in times if time_ms is not None)
 
     def read_state(self, time_ms: int) -> BackupState:
-        """Return a state. Raises `PieceDamaged`."""
-        return self._read_state(f"{STATES}/{name_state(time_ms)}")
+        """Return a snapshot. Raises `PieceDamaged`."""
+        name = f"{STATES}/{name_state(time_ms)}"
+        state = self._read_state(name)
+        # Encryption authenticates the content only, so the name has to be checked against it.
+        if state.time_ms != time_ms or state.is_checkpoint:
+            raise PieceDamaged(name)
+        return state
+
+    def read_newest(self) -> BackupState | None:
+        """Return the newest readable snapshot, or None."""
+        for time_ms in reversed(self.list_states()):
+            with suppress(PieceDamaged):
+                return self.read_state(time_ms)
+        return None
 
     def read_unfinished(self) -> BackupState | None:
-        """Return how far a run has come that did not end, or None."""
+        """Return the checkpoint of an unfinished run, or None."""
         try:
             return self._read_state(UNFINISHED)
         except PieceDamaged:
@@ -143,13 +172,15 @@ class BackupFolder:
         return msgspec.msgpack.decode(data, type=BackupState)
 
     def write_state(self, state: BackupState, *, is_finished: bool) -> None:
-        """Store the result of a run, or how far it has come."""
+        """Store the result of a run, or a checkpoint."""
         name = f"{STATES}/{name_state(state.time_ms)}" if is_finished else UNFINISHED
+        state = msgspec.structs.replace(state, is_checkpoint=not is_finished)
         sealed = self._cipher.seal(msgspec.msgpack.encode(state), "state")
         with _writing(self.path):
-            # A run that was killed may have left pieces whose names are not on the disk yet.
+            # A run that was killed may have left blobs whose names are not on the disk yet.
             for first in _list(self.path / PIECES):
-                _sync(self.path / PIECES / first)
+                if re.fullmatch("[0-9a-f]{2}", first):
+                    _sync(self.path / PIECES / first)
             _sync(self.path / PIECES)
             _write(self.path, self.path / name, sealed)
             _sync(self.path / STATES)
@@ -157,21 +188,32 @@ class BackupFolder:
             if is_finished:
                 (self.path / UNFINISHED).unlink(missing_ok=True)
 
-    def has_dropped(self) -> bool:
-        """Return True if a run has dropped states, and has not deleted all their pieces."""
-        return any(name.endswith(DROPPED) for name in _list(self.path / STATES))
+    def is_dirty(self) -> bool:
+        """Return True if an interrupted run may have left unreferenced blobs."""
+        has_dropped = any(name.endswith(DROPPED) for name in _list(self.path / STATES))
+        return has_dropped or not {DIRTY, UNFINISHED}.isdisjoint(_list(self.path))
 
-    @contextmanager
-    def dropping(self, times: list[int]) -> Iterator[None]:
-        """Take states out of the backup, while the caller deletes the pieces that they leave."""
-        states = self.path / STATES
+    def mark_dirty(self) -> None:
+        """Make the next run collect garbage, unless `mark_clean` follows."""
         with _writing(self.path):
-            for name in map(name_state, times):
-                (states / name).rename(states / f"{name}{DROPPED}")
-            _sync(states)
-            yield
-            for dropped in states.glob(f"*{DROPPED}"):
-                dropped.unlink()
+            (self.path / DIRTY).touch()
+
+    def mark_clean(self) -> None:
+        """Record that there is no garbage to collect."""
+        with _writing(self.path):
+            for file in (*(self.path / STATES).glob(f"*{DROPPED}"), self.path / DIRTY):
+                file.unlink(missing_ok=True)
+
+    def delete_states(self, times: Iterable[int]) -> None:
+        """Durably delete snapshots and the checkpoint, which must precede deleting their blobs."""
+        with suppress(Failure):  # Pruning has to work on a full disk.
+            self.mark_dirty()
+        with _writing(self.path):
+            (self.path / UNFINISHED).unlink(missing_ok=True)
+            for time_ms in times:
+                (self.path / STATES / name_state(time_ms)).unlink()
+            _sync(self.path / STATES)
+            _sync(self.path)
 
     @contextmanager
     def without_readers(self) -> Iterator[bool]:
@@ -187,8 +229,6 @@ class BackupFolder:
 @contextmanager
 def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
     """Yield a backup, from which nothing is deleted meanwhile."""
-    if not _has_header(path):
-        raise Failure(f"{path} has no backup. Is its disk mounted?", NOT_THERE)
     keys = _unlock(path, ask)
     # A copy of the folder may lack this file, and its disk may take no writes.
     with open(
@@ -204,6 +244,23 @@ def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
     """Yield a backup that nobody else writes meanwhile. Begin one in an empty or a new folder."""
     if not _has_header(path):
         _require_new_place(path)
+    with _as_only_writer(path):
+        with _writing(path):
+            keys = _prepare(path, ask)
+        yield BackupFolder(path, keys)
+
+
+@contextmanager
+def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+    """Yield an existing backup that nobody else writes meanwhile. This needs no free space."""
+    keys = _unlock(path, ask)
+    with _as_only_writer(path):
+        yield BackupFolder(path, keys)
+
+
+@contextmanager
+def _as_only_writer(path: Path) -> Iterator[None]:
+    """Hold the writers' lock, and delete the temporary files of killed runs."""
     with _writing(path):
         path.mkdir(mode=0o700, exist_ok=True)
         (path / READERS).touch()
@@ -211,12 +268,12 @@ def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
     with lock:
         with _writing(path):
             if not _try_lock(lock.fileno()):
-                text = (
-                    f"Another `dynamo backup make` is writing to {path}. Wait until it has ended."
-                )
+                text = f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
                 raise Failure(text, TRY_LATER)
-            keys = _prepare(path, ask)
-        yield BackupFolder(path, keys)
+            for name in _list(path / TEMPORARY):
+                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # From 0.4, or later.
+                    (path / TEMPORARY / name).unlink()
+        yield
 
 
 def _require_new_place(path: Path) -> None:
@@ -231,7 +288,10 @@ def _require_new_place(path: Path) -> None:
     if others := set(_list(path)) - _OF_EMPTY:
         if PIECES in others:
             raise _without_header(path)
-        raise Failure(f"{path} has other files. Give an empty or a new folder.", WRONG_USE)
+        raise Failure(
+            f"{path} has other files, such as {min(others)!r}. Use an empty or a new directory.",
+            WRONG_USE,
+        )
 
 
 def _list_mount_points(table: Path) -> set[str]:
@@ -250,8 +310,6 @@ def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
         keys, header = _unlock(path, ask), _read(path / min(sound, default=""))
     else:
         header, keys = cipher.make_header(ask(True), secrets.token_bytes)
-    for name in _list(path / TEMPORARY):
-        (path / TEMPORARY / name).unlink()
     (path / TEMPORARY).mkdir(exist_ok=True)
     for name in HEADERS:
         if name not in sound:
@@ -284,6 +342,8 @@ def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
 
 
 def _unlock(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
+    if not _has_header(path):
+        raise Failure(f"{path} has no backup. Is its disk mounted?", NOT_THERE)
     header = next(iter(_read_headers(path).values()), None)
     if header is None:
         raise _without_header(path)
@@ -306,6 +366,8 @@ def _list(folder: Path) -> list[str]:
         return os.listdir(folder)
     except FileNotFoundError:
         return []
+    except OSError as error:
+        raise Failure(f"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
 
 
 def _read(file: Path) -> bytes:
@@ -319,32 +381,13 @@ def _read(file: Path) -> bytes:
 
 
 def _write(root: Path, file: Path, data: bytes) -> None:
-    temporary = root / TEMPORARY / secrets.token_hex(8)
     with _writing(root):
-        try:
-            with open(temporary, "xb") as out:
-                out.write(data)
-                out.flush()
-                os.fsync(out.fileno())
-                if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
-                    # A later check must read the disk, not the cache.
-                    os.posix_fadvise(out.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            file.parent.mkdir(exist_ok=True)
-            temporary.replace(file)
-        except BaseException:
-            temporary.unlink(missing_ok=True)
-            raise
+        file.parent.mkdir(exist_ok=True)
+        replace_file(file, data, mode=None, temporary_dir=root / TEMPORARY, sync_parent=False)
 
 
 def _sync(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    except OSError as error:
-        if error.errno != errno.EINVAL:  # Some network file systems do not sync folders.
-            raise
-    finally:
-        os.close(handle)
+    sync_directory(folder, if_supported=True)
 
 
 def _try_lock(handle: int) -> bool:
@@ -361,7 +404,13 @@ def _writing(root: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        text = f"{root} cannot be written: {error.strerror}. Its earlier states are unharmed."
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            text += " Make room on its disk, and run the command again. It goes on where it was."
-        raise Failure(text, ends_all=True) from None
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            text = f"{error.filename or root} cannot be written: {error.strerror}."
+            raise Failure(f"{text} Earlier snapshots are intact.", ends_all=True) from None
+        raise Failure(
+            f"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
+            "space, and run the command again. To delete old snapshots, use "
+            f"`dynamo backup prune {shlex.quote(str(root))}`, if necessary with a shorter --keep.",
+            code=DISK_FULL,
+            ends_all=True,
+        ) from None

@@ -1,4 +1,4 @@
-"""Saves a cluster in a folder: `dynamo backup make`."""
+"""Writes one snapshot of a cluster."""
 
 from __future__ import annotations
 
@@ -15,12 +15,10 @@ from dynamo.features.backup.rules.restoring import RESTORING
 from dynamo.features.backup.rules.saved import Catalog, SavedBucket
 from dynamo.features.backup.rules.states import DAY_MS, KEEP_MS, BackupState, BucketState
 from dynamo.features.backup.verbs import pages
-from dynamo.features.backup.verbs.dropping import drop_old_states
-from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
+from dynamo.features.backup.verbs.folder import BackupFolder
 from dynamo.features.backup.verbs.link import ClusterLink
-from dynamo.features.backup.verbs.progress import BackupProgress, name_amount, name_time, say
+from dynamo.features.backup.verbs.progress import BackupProgress, name_amount, say
 from dynamo.features.backup.verbs.saving import BucketSaver
-from dynamo.text.phrases import names
 
 FEED_VERSIONS = 2000
 """Versions from which a bucket's feed is read. A smaller bucket is compared in a moment, and its
@@ -34,12 +32,12 @@ COMPARE_MS = 7 * DAY_MS
 """Time after which all files of a bucket are compared, whatever its feed says."""
 
 NOTE_S = 20.0
-"""Seconds between two notes of how far a run has come."""
+"""Seconds between two checkpoints."""
 
 
 @attrs.define(eq=False)
 class BackupRun:
-    """Adds the present state of a cluster to a backup."""
+    """Adds a snapshot of a cluster to a backup."""
 
     link: ClusterLink
     folder: BackupFolder
@@ -48,7 +46,7 @@ class BackupRun:
     compares_all: bool = False
 
     _state: BackupState = attrs.field(init=False)
-    """The new state, without its buckets."""
+    """The new snapshot, without its buckets."""
 
     _buckets: dict[str, BucketState] = attrs.field(factory=dict, init=False)
     """The buckets as far as they are saved, by this run or by the one before."""
@@ -57,11 +55,11 @@ class BackupRun:
     _noted_at: float = attrs.field(default=0.0, init=False)
     _noting: Lock = attrs.field(factory=Lock, init=False)
 
-    def run(self, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
-        """Store a state and return it. It may have gaps. Raises `Failure`."""
-        last = self._read_last()
-        self._begin(self.folder.read_unfinished() or last, keep_ms, is_new_cluster)
-        drop_old_states(self.folder, self._state.keep_ms, self._state.time_ms)
+    def run(self, now_ms: int, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
+        """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
+        base = self.folder.read_unfinished() or self.folder.read_newest()
+        self._begin(base, now_ms, keep_ms, is_new_cluster)
+        self.folder.mark_dirty()
         self.progress.expect(sum(bucket.size for bucket in self.catalog.buckets))
         try:
             for bucket in self.catalog.buckets:
@@ -75,17 +73,11 @@ class BackupRun:
         present = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
         state = replace(self._state, buckets=tuple(filter(None, present)))
         self.folder.write_state(state, is_finished=True)
-        if last is not None:
-            self._tell_losses(last, state)
         return state
 
-    def _read_last(self) -> BackupState | None:
-        for time_ms in reversed(self.folder.list_states()):
-            with suppress(PieceDamaged):
-                return self.folder.read_state(time_ms)
-        return None
-
-    def _begin(self, base: BackupState | None, keep_ms: int | None, is_new_cluster: bool) -> None:
+    def _begin(
+        self, base: BackupState | None, now_ms: int, keep_ms: int | None, is_new_cluster: bool
+    ) -> None:
         catalog, timing = self.catalog, self.link.timing
         if base is not None:
             self._buckets = {each.bucket.name: each for each in base.buckets}
@@ -98,10 +90,9 @@ class BackupRun:
                         "place, add --new-cluster."
                     )
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
-        # One clock that is ahead must not end the old states.
-        now_ms = min(catalog.now_ms, int(timing.wall() * 1000))
         time_ms = max([now_ms, *(each + 1 for each in self.folder.list_states())])
-        keep_ms = keep_ms or (KEEP_MS if base is None else base.keep_ms)
+        # A shorter retention is stored only after pruning has applied it.
+        keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
         self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
         self._noted_at = timing.now()
         if base is not None:
@@ -197,18 +188,3 @@ class BackupRun:
             state = replace(self._state, buckets=tuple(buckets.values()))
             self.folder.write_state(state, is_finished=False)
             self._noted_at = self.link.timing.now()
-
-    def _tell_losses(self, last: BackupState, state: BackupState) -> None:
-        """Name the buckets that are gone or have lost most files, while the backup has these."""
-        present, lost = {each.bucket.name: each.bucket for each in state.buckets}, []
-        for before in (each.bucket for each in last.buckets):
-            bucket = present.get(before.name)
-            if bucket is None or bucket.versions < before.versions // 2:
-                lost.append(before.name)
-        if lost:
-            now = self.link.timing.wall()
-            say(
-                f"Deleted since the last backup, or most of their files: {names(lost)}. The state "
-                f"of {name_time(last.time_ms, now)} has them, and stays until "
-                f"{name_time(state.time_ms + state.keep_ms, now)}."
-            )

@@ -10,8 +10,15 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.client.failure import Failure
 from dynamo.features.backup.rules.saved import BundlePart, SavedRecord, StoredPiece
-from dynamo.features.backup.rules.states import BucketState, PageEntry, StoredPage, pieces_of
+from dynamo.features.backup.rules.states import (
+    BackupState,
+    BucketState,
+    PageEntry,
+    StoredPage,
+    pieces_of,
+)
 from dynamo.features.backup.verbs.folder import BackupFolder, PieceDamaged
 
 _index = msgspec.msgpack.Decoder(list[PageEntry])
@@ -72,8 +79,16 @@ def add_up(folder: BackupFolder, buckets: Iterable[BucketState]) -> SavedTotals:
     return SavedTotals(versions, size, gaps)
 
 
+def is_complete(folder: BackupFolder, snapshot: BackupState) -> bool:
+    """Return True if the run could read every bucket and file. Raises `PieceDamaged`."""
+    return not any(
+        bucket.problem or any(page.gaps for _, page in list_pages(folder, bucket.indexes))
+        for bucket in snapshot.buckets
+    )
+
+
 def read_needs(folder: BackupFolder, page: PageEntry) -> list[StoredPiece]:
-    """Return the pieces that have the contents of a page."""
+    """Return the blobs that have the contents of a page."""
     return _page.decode(folder.get(page.piece)).needs
 
 
@@ -109,19 +124,25 @@ def _bundled(records: list[SavedRecord], bundle: StoredPiece) -> Iterator[SavedR
 
 
 class NameSet:
-    """The names of pieces, in a temporary file. There may be more than fit into memory."""
+    """The names of blobs, in a temporary file. There may be more than fit into memory."""
 
     def __init__(self) -> None:
         self._db = sqlite3.connect("")
         self._db.execute("CREATE TABLE names (name BLOB PRIMARY KEY) WITHOUT ROWID")
 
-    def add(self, name: str) -> None:
-        """Add a name."""
-        self._db.execute("INSERT OR IGNORE INTO names VALUES (?)", (bytes.fromhex(name),))
+    def add(self, name: str) -> bool:
+        """Add a name. Return True if it is new."""
+        return self._execute("INSERT OR IGNORE INTO names VALUES (?)", name).rowcount == 1
 
     def __contains__(self, name: str) -> bool:
-        found = self._db.execute("SELECT 1 FROM names WHERE name = ?", (bytes.fromhex(name),))
-        return found.fetchone() is not None
+        return self._execute("SELECT 1 FROM names WHERE name = ?", name).fetchone() is not None
+
+    def _execute(self, statement: str, name: str) -> sqlite3.Cursor:
+        try:
+            return self._db.execute(statement, (bytes.fromhex(name),))
+        except sqlite3.Error as error:
+            text = f"A temporary file cannot be written: {error}. Set TMPDIR to another disk."
+            raise Failure(text) from None
 
     def close(self) -> None:
         """Delete the file."""

@@ -50,6 +50,19 @@ class BackupProgress:
                 say("Further ones like these are only counted.")
 
 
+class Warnings:
+    """Prints warnings to stderr, and collects them for the output of --json."""
+
+    def __init__(self) -> None:
+        self.texts: list[str] = []
+
+    def add(self, text: str) -> None:
+        """Print a warning, unless it is a repetition."""
+        if text not in self.texts:
+            self.texts.append(text)
+            say(f"Warning: {text}")
+
+
 def say(text: str) -> None:
     """Print a sentence that may have names from anybody."""
     click.echo(printable(text), err=True)
@@ -62,7 +75,7 @@ def name_record(bucket: str, record: SavedRecord) -> str:
 
 
 def name_time(time_ms: int, now: float) -> str:
-    """Return the time of a state as `--as-of` takes it."""
+    """Return the time of a snapshot as `--as-of` takes it."""
     return moment(timestamp(time_ms), now, with_seconds=True)
 
 

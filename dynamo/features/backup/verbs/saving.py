@@ -1,7 +1,7 @@
 """Saves the files of one bucket, page by page.
 
-A page of the last state stays if the feed names no file in its range, and all its pieces are there.
-Any other range is listed, and only the contents that the backup lacks are read.
+A page of the last snapshot is reused if the feed names no file in its range, and all its blobs
+exist. Any other range is listed, and only the contents that the backup lacks are read.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _Listed(NamedTuple):
     after: str
     records: list[SavedRecord]
     earlier: Records
-    """The records that the backup has in this range, with all their pieces."""
+    """The records that the backup has in this range, with all their blobs."""
 
 
 @attrs.define(eq=False)
@@ -49,7 +49,7 @@ class BucketSaver:
     progress: BackupProgress
     bucket: SavedBucket
     earlier: tuple[StoredPiece, ...]
-    """The indexes of the last state."""
+    """The indexes of the last snapshot."""
 
     changed: list[str] | None
     """The sorted files that have changed since. With None, all are compared."""
@@ -147,7 +147,7 @@ class BucketSaver:
             records = list(self.link.list_records(self.bucket, listed.after, last))
         for record in records:
             if why := problems.get(record.name):
-                # The last state may have the only copy.
+                # The last snapshot may have the only copy.
                 before = listed.earlier.get(record.name, replace(record, versions=()))
                 done[record.name] = replace(before, problem=why)
                 self.progress.count("gaps", line=f"{name_record(self.bucket.name, record)}: {why}")

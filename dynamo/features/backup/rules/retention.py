@@ -1,0 +1,88 @@
+"""Which snapshots have expired, and whether deleting them is more than a regular run would do.
+
+The guard looks at the effect of pruning, so it does not need to know the cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from itertools import pairwise
+from statistics import median_low
+from typing import NamedTuple
+
+from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+
+BATCHES = 30
+"""Pruning scans all blobs, so it runs at most this often in one retention period."""
+
+LATE_RUNS, LATE_SHARE = 3, 0.2
+"""Pruning may be late by so many usual intervals between runs, or this share of the retention."""
+
+TURNOVER_FACTOR = 4
+"""A snapshot may free this many times as much data as any of the remaining ones will."""
+
+
+class SnapshotUsage(NamedTuple):
+    """The amount of data in a snapshot."""
+
+    files: int
+    size: int
+    """The bytes of file content."""
+
+    last_copy_size: int
+    """The bytes of file content that no later snapshot has."""
+
+
+def find_expired(
+    times: Sequence[int], keep_ms: int, now_ms: int, incomplete: Collection[int] = ()
+) -> dict[int, int]:
+    """Return the expiry time of each expired snapshot, oldest first. `times` must be sorted.
+
+    Retention starts when a snapshot is superseded, so the first run after a long pause keeps the
+    last snapshot from before it. Only a complete snapshot supersedes a complete one.
+    """
+    successors = {old: new for old, new in pairwise(times) if old in incomplete}
+    successors.update(pairwise(each for each in times if each not in incomplete))
+    expiries = ((old, new + keep_ms) for old, new in sorted(successors.items()))
+    return {old: expiry for old, expiry in expiries if expiry <= now_ms}
+
+
+def is_batch_due(expired: Mapping[int, int], keep_ms: int, now_ms: int) -> bool:
+    """Return True if the expired snapshots have waited long enough to be worth a scan."""
+    return any(now_ms - expiry >= keep_ms // BATCHES for expiry in expired.values())
+
+
+def explain_unusual_timing(
+    times: Sequence[int], expired: Mapping[int, int], keep_ms: int, now_ms: int
+) -> str:
+    """Return why this is much more history than a regular run deletes, or ""."""
+    interval_ms = median_low(new - old for old, new in pairwise(times))
+    share = LATE_SHARE if len(expired) > 1 else 1
+    late_ms = now_ms - min(expired.values())
+    if late_ms > keep_ms // BATCHES + max(LATE_RUNS * interval_ms, share * keep_ms):
+        return (
+            f"The oldest expired {spoken_time(late_ms / 1000)} ago, so backups have paused or the "
+            "clock has jumped."
+        )
+    # Later snapshots do not count. Otherwise repeating the command would get past the guard.
+    last_expiry = max(expired.values())
+    remaining = sum(each not in expired and each < last_expiry for each in times)
+    return "That is most of the history." if len(expired) > 2 * remaining else ""
+
+
+def explain_unusual_loss(expired: Sequence[SnapshotUsage], kept: Sequence[SnapshotUsage]) -> str:
+    """Return why this is much more data than a regular run deletes, or "".
+
+    `kept` begins with the newest snapshot.
+    """
+    files = max(kept[0].files, median_low(each.files for each in kept))
+    size = max(kept[0].size, median_low(each.size for each in kept))
+    turnover = max((each.last_copy_size for each in kept[1:]), default=0)
+    for old in expired:
+        has_shrunk = old.files > 2 * files or old.size > 2 * size
+        if has_shrunk or old.last_copy_size > max(old.size / 2, TURNOVER_FACTOR * turnover):
+            return (
+                f"One has {spoken_count(old.files, 'file')} ({spoken_size(old.size)}), and most of "
+                "that has since been deleted or replaced in the cluster. This may be the last copy."
+            )
+    return ""

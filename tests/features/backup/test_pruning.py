@@ -1,0 +1,155 @@
+"""Pruning deletes no history by accident, and a full disk has a way out."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from dynamo.features.backup.verbs import folder
+from tests.features.backup.test_make import LARGE, pass_days, pieces
+from tests.support.s3 import BUCKET
+
+
+def snapshots() -> list[Path]:
+    return sorted(Path("dir/states").iterdir())
+
+
+def run_daily(operator, days: int, options: str = "") -> None:
+    for _ in range(days):
+        operator.run(f"make dir {options}")
+        pass_days(operator, 1)
+
+
+def limit_disk(monkeypatch, capacity: int) -> None:
+    write = folder.replace_file
+
+    def write_if_it_fits(path, data, **options):
+        if sum(file.stat().st_size for file in pieces()) + len(data) > capacity:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        write(path, data, **options)
+
+    monkeypatch.setattr(folder, "replace_file", write_if_it_fits)
+
+
+def test_an_unconfirmed_shorter_retention_is_neither_applied_nor_remembered(old):
+    run_daily(old, 3)
+    assert "30 days so far" in old.run("make dir --keep 6min", 2).stderr
+    assert "warnings" not in old.counts("make dir")
+    assert len(snapshots()) == 5
+    result = old.counts("make dir --keep 6min --yes")
+    assert result["pruned"] == 2
+    assert "deletes 2 of 6 snapshots" in result["warnings"][0]
+    assert old.counts("ls dir")["snapshots"][-1]["keep_s"] == 360
+
+
+def test_backups_continue_after_a_clock_jump_but_pruning_waits(old):
+    run_daily(old, 3)
+    pass_days(old, 400)
+    for _ in range(2):
+        assert "clock has jumped" in old.run("make dir").stderr
+    assert old.s3.call("GET", "/v1/cluster")["last_backup"]["pruning_blocked"]
+    assert old.counts("make dir --yes")["pruned"] == 2
+    assert not old.s3.call("GET", "/v1/cluster")["last_backup"]["pruning_blocked"]
+
+
+def test_a_snapshot_from_the_future_expires_nothing(old):
+    run_daily(old, 3)
+    pass_days(old, 400)
+    old.run("make dir")
+    old.ahead_s = -400 * 86_400
+    assert "dated in the future" in old.run("make dir --yes").stderr
+    assert len(snapshots()) == 5
+
+
+@pytest.mark.parametrize("method", ["DELETE", "PUT"])
+def test_the_last_copy_of_an_emptied_or_overwritten_cluster_is_kept(old, method):
+    old.s3.put("a", LARGE)
+    run_daily(old, 1, "--keep 1d")
+    old.s3.ask(method, f"/{BUCKET}/a", LARGE[::-1] if method == "PUT" else b"")
+    run_daily(old, 3)
+    assert "may be the last copy" in old.run("make dir").stderr
+    assert len(snapshots()) == 5
+
+
+def test_a_failed_or_incomplete_run_prunes_and_records_nothing(old, monkeypatch):
+    run_daily(old, 3)
+    before = snapshots()
+    old.s3.put("large", LARGE)
+    with monkeypatch.context() as patch:
+        limit_disk(patch, 5000)
+        old.run("make dir --keep 1s --yes", 1)
+    node = old.s3.cluster.up[0]
+    node.rot(node.owned("large", BUCKET).versions[0].chunks[0])
+    old.run("make dir --keep 1s --yes", 1)
+    assert snapshots()[:-1] == before
+    assert old.s3.call("GET", "/v1/cluster")["last_backup"]["age_s"] > 86_400
+    assert old.counts("ls dir")["snapshots"][-1]["keep_s"] == 30 * 86_400
+    old.run("prune dir --keep 1s --yes")
+    assert snapshots()[:-1] == before[-1:]
+
+
+@pytest.mark.parametrize("next_size", [10, 90_000])
+def test_the_leftovers_of_a_failed_run_are_collected(old, monkeypatch, next_size):
+    old.s3.put("kept", LARGE)
+    old.run("make dir")
+    limit_disk(monkeypatch, 250_000)
+    for key in "abc":
+        old.s3.put(key, Random(key).randbytes(70_000))
+    assert "dynamo backup prune dir" in old.run("make dir", 1).stderr
+    for key in "abc":
+        old.s3.ask("DELETE", f"/{BUCKET}/{key}")
+    old.s3.put("next", bytes(next_size))
+    assert old.counts("make dir")["freed"] >= 140_000
+    assert old.counts("check dir")["snapshots"] == 2
+
+
+def test_prune_frees_a_full_disk_after_confirmation(old, monkeypatch):
+    for day in range(3):
+        old.s3.put("dump", LARGE[day:])
+        run_daily(old, 1)
+    limit_disk(monkeypatch, 0)
+    assert "--yes" in old.run("prune dir --keep 1h", 2).stderr
+    assert "deletes 2 of 3" in old.run("prune dir --keep 1h --dry-run --yes").stderr
+    assert "Pruned 2 snapshots" in old.run("prune dir --keep 1h --yes").stderr
+    old.run("check dir")
+
+
+@pytest.mark.parametrize("which", [0, 1], ids=["content", "page"])
+def test_prune_deletes_nothing_if_the_remaining_snapshot_is_damaged(old, which):
+    run_daily(old, 1)
+    old.s3.put("large", LARGE)
+    run_daily(old, 1)
+    pieces()[which].unlink()
+    assert "is damaged" in old.run("prune dir --keep 1h --yes", 1).stderr
+    assert (len(snapshots()), len(pieces())) == (2, 2)
+
+
+def test_the_next_run_finishes_an_interrupted_prune(old, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    for day in range(2):
+        old.s3.put("dump", LARGE[day:])
+        run_daily(old, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(folder.BackupFolder, "delete_piece", interrupt)
+        old.run("prune dir --keep 1h --yes", 1)
+    old.run("check dir")
+    assert old.counts("make dir")["freed"] > len(LARGE)
+
+
+def test_the_files_of_a_nas_are_left_alone(old):
+    Path("dir/@eaDir").mkdir(parents=True)
+    old.s3.put("a")
+    run_daily(old, 2)
+    foreign = [Path(parent, "@eaDir") for parent, _, _ in os.walk("dir")]
+    foreign += [file.with_name(file.name[:-1] + "~") for file in pieces()]
+    for each in foreign:
+        each.mkdir(exist_ok=True)
+    assert old.counts("make dir --keep 1h --yes")["pruned"] == 1
+    old.run("check dir")
+    assert all(each.exists() for each in foreign)
