@@ -21,8 +21,11 @@ def test_every_node_knows_the_age_of_the_last_backup_after_a_restart():
     s3 = S3Cluster(3)
     operator = Operator(s3)
     operator.run("make dir")
+    for node in s3.cluster.up:
+        node.kill()
     for name in list(s3.cluster.nodes):
-        s3.cluster.restart(name)
+        s3.cluster.start(name, "n1")
+    s3.cluster.until(s3.cluster.whole, "all nodes are up")
     pass_days(operator, 3)
     for name in s3.cluster.nodes:
         last = s3.ask("GET", "/v1/cluster", port=API_PORT, at=name).json()["last_backup"]
