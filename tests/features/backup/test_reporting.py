@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from pathlib import Path
@@ -28,7 +29,7 @@ def test_other_nodes_know_the_age_of_the_last_backup_after_a_restart():
     s3.cluster.until(s3.cluster.whole, "all nodes are up")
     pass_days(operator, 3)
     for name in ("n2", "n3"):  # The backup was made through n1.
-        last = s3.ask("GET", "/v1/cluster", port=API_PORT, at=name).json()["last_backup"]
+        last = json.loads(s3.ask("GET", "/v1/cluster", port=API_PORT, at=name).body)["last_backup"]
         assert describe_last_backup(last) == "Last backup: 3 days ago."
         page = s3.ask("GET", "/metrics", port=API_PORT, at=name).body.decode()
         (age,) = re.findall(r"^dynamo_backup_age_seconds (.+)", page, re.MULTILINE)
