@@ -17,7 +17,7 @@ from dynamo.features.backup.permissions.keys import KeyPlan
 from dynamo.features.backup.permissions.stored import EntryChange, EntryState
 
 
-class Scope(NamedTuple):
+class GrantScope(NamedTuple):
     """The bucket that grants apply to. The default is all buckets."""
 
     name: str = ""
@@ -44,7 +44,7 @@ class GrantPlanner:
     cluster: PermissionIndex
     keys: Mapping[str, KeyPlan]
 
-    def plan(self, source: Scope, target: Scope) -> Iterator[GrantPlan]:
+    def plan(self, source: GrantScope, target: GrantScope) -> Iterator[GrantPlan]:
         """Yield the decisions for a saved bucket that is restored into `target`."""
         revoked = self.history.revoked[source.name] | self.history.revoked[target.name]
         revoked |= self.cluster.revoked[source.name] | self.cluster.revoked[target.name]
@@ -56,7 +56,7 @@ class GrantPlanner:
                 yield from self._plan_grant(right, saved.get(name), revoked[name], target)
 
     def _plan_grant(
-        self, right: Right, saved: EntryState | None, revoked: int, target: Scope
+        self, right: Right, saved: EntryState | None, revoked: int, target: GrantScope
     ) -> Iterator[GrantPlan]:
         name, key = right.entry_name, self.keys[right.key_id]
         held = self.cluster.entries[target.id].get(name)

@@ -18,7 +18,7 @@ from dynamo.features.access.rules.entries import (
     right_of,
 )
 from dynamo.features.backup.permissions import settings
-from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, Scope
+from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex, name_in
 from dynamo.features.backup.permissions.keys import KeyPlan, plan_key, secret_of
 from dynamo.features.backup.permissions.statements import Statement, confine_key
@@ -129,7 +129,7 @@ class AccessRestore:
                     request = EntriesToRestore(source=(birth, self._history.until_ms))
                     self._link.ask("entries", request, list[Outcome])
         self._apply(self._grants.plan_ended_keys())
-        grants = list(self._grants.plan(Scope(), Scope()))
+        grants = list(self._grants.plan(GrantScope(), GrantScope()))
         early = [each for each in grants if each.outcome in ("removed", "recorded")]
         self._apply_grants(early, "all buckets")
         for key_id, plan in self._keys.items():
@@ -343,7 +343,9 @@ class AccessRestore:
             present = change.wanted
         for difference in _compare_settings(wanted, present):
             warn(f"{name} keeps its current access settings: {difference}")
-        plans = list(self._grants.plan(Scope(saved.name, saved.id), Scope(name, target.id)))
+        plans = list(
+            self._grants.plan(GrantScope(saved.name, saved.id), GrantScope(name, target.id))
+        )
         if is_copy and settings.intersect_settings(name, present, wanted) != present:
             raise Failure(
                 f"It allows more than {saved.name} did, so nothing was restored into it. Choose "
