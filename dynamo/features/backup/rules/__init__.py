@@ -6,4 +6,5 @@ states       the snapshots of a backup, and their pages
 retention    when a snapshot expires, and when pruning needs confirmation
 cipher       the header of a folder, and the encryption of all else
 restoring    what a restore brings back, and what it leaves alone
+visibility   whether clients get the restored files
 """

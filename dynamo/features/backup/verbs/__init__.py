@@ -10,4 +10,7 @@ pruning      deletes expired snapshots and unreferenced blobs
 folder       the files of a backup; `pages` reads and writes the lists in them
 link         requests to the cluster
 progress     the bar, and the lines about single files
+snapshots    lookups in the snapshots that a restore did not choose
+restore_access
+             restores keys, grants and access settings
 """
