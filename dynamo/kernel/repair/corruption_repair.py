@@ -394,6 +394,8 @@ class CorruptionRepair(Task):
             for rebuilder in self.rebuilders:
                 rebuilder.chunk_lost(digest)
             return False
+        if not chunk_references.references(self.records.engine.view(), digest):
+            self.records.free([digest])  # Its file was deleted during the repair.
         self.repaired += 1
         log.info("Chunk {name} is repaired", name=digest.hex())
         return True

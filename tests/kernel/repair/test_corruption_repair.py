@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
@@ -509,3 +510,17 @@ def test_a_corrupt_record_is_repaired_although_its_file_has_lost_a_chunk() -> No
     cluster.nodes["n2"].drive.chunks.update(chunks)
     cluster.mend("n1")
     assert node.drive.chunks == chunks
+
+
+def test_a_chunk_that_is_repaired_while_its_file_is_deleted_is_freed(monkeypatch) -> None:
+    cluster, fetched = stored(BIG), Deferred[bytes]()
+    node = cluster.nodes["n1"]
+    digest, data = node.drive.chunks.popitem()
+    monkeypatch.setattr(corruption_repair, "fetch_chunk", lambda *_: fetched)
+    repairing = cluster.begin(node.background.corruption_repair.fetch_now([digest]))
+    cluster.delete("n1", "k")
+    cluster.pass_time(1)
+    fetched.callback(data)
+    assert cluster.wait(repairing) == 0
+    cluster.pass_time(1)
+    assert not node.drive.chunks
