@@ -77,6 +77,9 @@ class ReplicaComparison:
     anti_entropy: AntiEntropy
     disk: DiskHealth
     epoch: bytes = b""
+    _generation: int = 0
+    """Rises with each change of the epoch, which can recur if surveys see different members."""
+
     _open: dict[Pair, PartitionCheck | None] = attrs.field(factory=dict)
     """The pairs that are not verified yet. Those whose roots differ have a check."""
 
@@ -118,8 +121,11 @@ class ReplicaComparison:
             pairs = (pair for at in partitions for pair in context.pairs_of(at, counts))
             self._open = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
             self.epoch, self._working = epoch, DeferredLock()
+            self._generation += 1
         work = Poll[str, None](clock)
-        work.ask("", Deferred.fromCoroutine(self._work(epoch, clock.seconds() + SLICE_S)))
+        work.ask(
+            "", Deferred.fromCoroutine(self._work(self._generation, clock.seconds() + SLICE_S))
+        )
         await work.wait(SLICE_S)
         for error in work.errors.values():
             raise error
@@ -132,16 +138,20 @@ class ReplicaComparison:
             if check.missed:
                 self._faults_verified[check.peer] = None
 
-    def _may_work(self, epoch: bytes, until: float) -> bool:
-        return epoch == self.epoch and self.anti_entropy.clock.seconds() < until
+    def _may_work(self, generation: int, until: float) -> bool:
+        return generation == self._generation and self.anti_entropy.clock.seconds() < until
 
-    async def _work(self, epoch: bytes, until: float) -> None:
+    async def _work(self, generation: int, until: float) -> None:
         async with self._working:
-            while self._may_work(epoch, until):
-                await results_in_batches(self._compare_roots(epoch, b) for b in self._batches())
+            while self._may_work(generation, until):
+                await results_in_batches(
+                    self._compare_roots(generation, b) for b in self._batches()
+                )
                 # Checks that only wait for a repair must not use up the time of the others.
                 checks = sorted(filter(None, self._open.values()), key=lambda c: bool(c.missed))
-                await results_in_batches((self._check(c, epoch, until) for c in checks), AT_ONCE)
+                await results_in_batches(
+                    (self._check(c, generation, until) for c in checks), AT_ONCE
+                )
                 if not self.uncompared:
                     return
                 await deferLater(self.anti_entropy.clock, RETRY_S)  # type: ignore[arg-type]
@@ -155,7 +165,7 @@ class ReplicaComparison:
                 groups.setdefault(pair[1:], []).append(pair)
         return [g[at : at + BATCH] for g in groups.values() for at in range(0, len(g), BATCH)]
 
-    async def _compare_roots(self, epoch: bytes, pairs: list[Pair]) -> None:
+    async def _compare_roots(self, generation: int, pairs: list[Pair]) -> None:
         context, (_, peer, copies) = self.anti_entropy.context, pairs[0]
         view, partitions = context.view, tuple(pair[0] for pair in pairs)
         # Without roots in the request, the peer does not record this as a round of anti-entropy.
@@ -167,7 +177,7 @@ class ReplicaComparison:
             return
         for pair, theirs in zip(pairs, roots, strict=True):
             mine = context.records.merkle_index.root(copies, pair[0])
-            if epoch != self.epoch or pair not in self._open or not (mine and theirs):
+            if generation != self._generation or pair not in self._open or not (mine and theirs):
                 continue
             if mine == theirs:
                 del self._open[pair]
@@ -175,10 +185,10 @@ class ReplicaComparison:
                 pace = self.anti_entropy
                 self._open[pair] = PartitionCheck(context, peer, copies, pair[0], pace=pace)
 
-    async def _check(self, check: PartitionCheck, epoch: bytes, until: float) -> None:
+    async def _check(self, check: PartitionCheck, generation: int, until: float) -> None:
         pair, is_complete = (check.partition, check.peer, check.copies), False
         with suppress(DynamoError):
-            while not is_complete and self._may_work(epoch, until):
+            while not is_complete and self._may_work(generation, until):
                 is_complete = await check.step(self.anti_entropy.clock.seconds())
                 if check.missed:
                     break

@@ -106,3 +106,11 @@ def test_the_guard_remembers_that_the_last_owner_has_missed_writes(sign):
         found = survey(cluster, "n3")
     expected = (True, -1) if sign in ("compared", "full") else (False, 0)
     assert (bool(found.describe_loss(["n1"])), found.grade.spare) == expected
+
+
+def test_surveys_that_disagree_about_the_epoch_never_run_one_check_twice():
+    cluster = with_refused_hint("new")
+    comparison = cluster.nodes["n1"].kernel.redundancy.comparison
+    for work in [cluster.begin(comparison.advance(e, ["n3"])) for e in (b"a", b"b", b"a")]:
+        cluster.wait(work)
+    assert comparison.finished_epoch == b"a"
