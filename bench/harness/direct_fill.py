@@ -25,7 +25,7 @@ from bench.harness.clients import body_of, filler
 from bench.harness.nodes import ROOT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.repair.packing import Packing
+from dynamo.kernel.repair.compaction import Packing
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_rows import decode
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES

@@ -1,7 +1,7 @@
 """The command `dynamo`, with which people use a cluster and look after it.
 
 It talks to the nodes over HTTP, as any client does. Each verb, such as `dynamo status`, is a module
-in `dynamo.cli.verbs`, and is imported only when it is used. So the command starts quickly.
+in `dynamo.cli.commands`, and is imported only when it is used. So the command starts quickly.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, Unreachable
 from dynamo.client.session import Session
 from dynamo.client.threads import work_on
-from dynamo.features.codes.printing import ask_codes, unfinished_fragments
 from dynamo.features.disks.status_table import list_disks
+from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
 from dynamo.text.phrases import epoch, names, printable, span, spoken_count
 
 Json = Mapping[str, Any]

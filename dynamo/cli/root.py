@@ -8,8 +8,8 @@ from importlib import import_module
 import click
 
 from dynamo import __version__
+from dynamo.client.command_aliases import no_such_verb
 from dynamo.client.session import Session
-from dynamo.client.verb_names import no_such_verb
 
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
@@ -20,28 +20,28 @@ SECTIONS = {
     "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "scrub", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
-"""The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
+"""The verbs by section. The verb `ls` is `dynamo.cli.commands.ls.command`."""
 
 SETUP = ("init", "start", "invite", "expand", "unit", "demo")
 MODULES = {
     **{name: f"dynamo.cli.setup.{name}" for name in SETUP},
-    "audit": "dynamo.features.audit.verb",
-    "backup": "dynamo.features.backup.verbs.backup",
-    "connect": "dynamo.features.s3.verbs.connect",
-    "disk": "dynamo.features.disks.verb",
-    "key": "dynamo.features.access.verbs.key",
-    "link": "dynamo.features.access.verbs.link",
-    "mirror": "dynamo.features.mirrors.verbs.mirror",
-    "remote": "dynamo.features.mirrors.verbs.remote",
-    "restore": "dynamo.features.restore.verb",
-    "scrub": "dynamo.features.scrub.verb",
-    "secret": "dynamo.features.secret_change.verb",
-    "token": "dynamo.features.access.verbs.token",
-    "trace": "dynamo.features.trace.verb",
-    "versions": "dynamo.features.versioning.verb",
-    "webhook": "dynamo.features.webhooks.verb",
+    "audit": "dynamo.features.audit.command",
+    "backup": "dynamo.features.backup.commands.backup",
+    "connect": "dynamo.features.s3.commands.connect",
+    "disk": "dynamo.features.disks.command",
+    "key": "dynamo.features.access.commands.key",
+    "link": "dynamo.features.access.commands.link",
+    "mirror": "dynamo.features.mirrors.commands.mirror",
+    "remote": "dynamo.features.mirrors.commands.remote",
+    "restore": "dynamo.features.restore.command",
+    "scrub": "dynamo.features.scrub.command",
+    "secret": "dynamo.features.secret_rotation.command",
+    "token": "dynamo.features.access.commands.token",
+    "trace": "dynamo.features.trace.command",
+    "versions": "dynamo.features.versioning.command",
+    "webhook": "dynamo.features.webhooks.command",
 }
-"""The modules of the verbs that are not in `dynamo.cli.verbs`."""
+"""The modules of the verbs that are not in `dynamo.cli.commands`."""
 
 
 class VerbGroup(click.Group):
@@ -53,7 +53,9 @@ class VerbGroup(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in self.list_commands(ctx):
             return None
-        verb: click.Command = import_module(MODULES.get(name, f"dynamo.cli.verbs.{name}")).command
+        verb: click.Command = import_module(
+            MODULES.get(name, f"dynamo.cli.commands.{name}")
+        ).command
         return verb
 
     def resolve_command(

@@ -12,7 +12,7 @@ from blake3 import blake3
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient, read_all
-from dynamo.client.places import StoredPath
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import moment, printable, size, spoken_count
 
 BLOCK = 256 * 1024

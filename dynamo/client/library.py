@@ -17,7 +17,7 @@ from dynamo.client.failure import NOT_THERE, TRY_LATER, WRONG_USE, Failure
 from dynamo.client.login import check_credential, present_login, read_ca
 from dynamo.client.node_client import ANSWER_S, Advice, NodeAnswer, NodeClient, Timing, quoted
 from dynamo.client.node_list import NodeList, node_url
-from dynamo.client.places import StoredPath, files_in
+from dynamo.client.paths import StoredPath, files_in
 from dynamo.client.results import (
     ConditionFailed,
     Conflict,

@@ -23,8 +23,8 @@ from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.text.credentials import tidy_key
+from dynamo.text.decoding import MARK, decode_text
 from dynamo.text.pem import read_certificates
-from dynamo.text.text import MARK, decode_text
 
 FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"

@@ -12,7 +12,7 @@ import click
 
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.known_members import KnownCluster, KnownMembers
-from dynamo.text.text import has_variable, unquote
+from dynamo.text.decoding import has_variable, unquote
 
 DEFAULT_PORT = 8001
 

@@ -14,7 +14,7 @@ from blake3 import blake3
 from dynamo.client.download import BLOCK, Download, FileReplaced
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.places import StoredPath
+from dynamo.client.paths import StoredPath
 from dynamo.text.media_types import guess_media_type
 
 Count = Callable[[int], None]

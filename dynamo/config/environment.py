@@ -20,7 +20,7 @@ from dynamo.config.schema import UNKNOWN_SOURCE, ConfigError
 from dynamo.config.validation import RULES, is_file, is_secret, is_text, shown
 from dynamo.config.variables import VARIABLE, as_template, find_templates
 from dynamo.config.yaml_text import find_key, parse, read_text, read_value
-from dynamo.text.text import unquote
+from dynamo.text.decoding import unquote
 
 SOURCE = "environment"
 PREFIX = "DYNAMO_"

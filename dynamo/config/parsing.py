@@ -34,7 +34,7 @@ from dynamo.config.validation import (
 from dynamo.config.webhooks import read_webhooks
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.settings import Address, LimitsConfig, MemberTlsConfig
-from dynamo.text.text import has_variable
+from dynamo.text.decoding import has_variable
 from dynamo.text.values import Misread, describe_type, read_values
 
 PROCESS_BYTES = 100 * 1024**2

@@ -148,8 +148,8 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The file that this was read from. It is no setting."""
 
     doubts: tuple[str, ...] = ()
-    """Sentences about values that look like typing mistakes (`dynamo.config.doubts`). They are no
-    setting."""
+    """Sentences about values that look like typing mistakes (`dynamo.config.suspicious_values`).
+    They are no setting."""
 
     verbatim: tuple[str, ...] = ()
     """The keys that were read as before 0.4.0 (`dynamo.config.verbatim`). They are no setting."""

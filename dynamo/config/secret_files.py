@@ -19,7 +19,7 @@ import msgspec
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import check, is_secret
 from dynamo.config.variables import VARIABLE, Template
-from dynamo.text.text import decode_text
+from dynamo.text.decoding import decode_text
 
 FILE_BYTES_MAX = 64 * 1024
 NO_SECRET = "null"

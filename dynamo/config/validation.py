@@ -29,8 +29,8 @@ from dynamo.kernel.gossip.swim.member import (
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.settings import GossipConfig, ReplicationConfig
+from dynamo.text.decoding import has_variable
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
-from dynamo.text.text import has_variable
 from dynamo.text.values import Misread
 
 NAME_BYTES_MAX = 128

@@ -12,8 +12,8 @@ from dynamo.config.schema import ConfigError, Webhook
 from dynamo.config.secret_files import read_secret
 from dynamo.config.validation import NOT_REPLACED, misread, shown
 from dynamo.kernel.settings import Seconds
+from dynamo.text.decoding import has_variable
 from dynamo.text.pem import read_certificates
-from dynamo.text.text import has_variable
 from dynamo.text.urls import parse_url
 from dynamo.text.values import Misread, describe_type, read_values
 

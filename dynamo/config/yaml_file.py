@@ -10,11 +10,11 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.doubts import find_doubts
 from dynamo.config.environment import locate, override
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError, Proxies
 from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
+from dynamo.config.suspicious_values import find_doubts
 from dynamo.config.variables import expand
 from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
 from dynamo.config.yaml_text import parse, read_text

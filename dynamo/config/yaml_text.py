@@ -11,7 +11,7 @@ import yaml
 from dynamo.config.schema import ConfigError
 from dynamo.config.validation import shown
 from dynamo.config.variables import LEVELS_MAX, VARIABLE, Template, as_template
-from dynamo.text.text import BadText, decode_text
+from dynamo.text.decoding import BadText, decode_text
 
 FILE_BYTES_MAX = 1 << 20
 LINES_BACK_MAX = 50

@@ -15,8 +15,8 @@ from twisted.internet.task import LoopingCall
 
 from dynamo.demo.client import DemoClient
 from dynamo.demo.cluster import DemoCluster
+from dynamo.demo.events import News
 from dynamo.demo.keyboard import Keyboard
-from dynamo.demo.news import News
 from dynamo.demo.output import Screen
 from dynamo.demo.processes import KILLED, NodeProcess
 from dynamo.demo.samples import GALAXY

@@ -23,7 +23,7 @@ from twisted.internet.task import deferLater
 from dynamo.demo.client import DemoClient, DemoResponse
 from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.demo_api import DemoApi
-from dynamo.demo.front_door import FrontDoor
+from dynamo.demo.load_balancer import FrontDoor
 from dynamo.demo.output import Screen
 from dynamo.demo.port_check import first_obstacle
 from dynamo.demo.processes import NodeProcess, connect_launcher

@@ -10,6 +10,6 @@ A request passes through these, which `site` builds for a `port`:
                     `chunked_response`)
     error_handlers  turn an exception into an answer, in a format of `errors`
 
-An API declares its `routes`, each with a `description`. `connections`, `turns` and `spool` keep one
-client from using up what all share.
+An API declares its `routes`, each with a `route_description`. `connections`, `fair_queue` and
+`spool` keep one client from using up what all share.
 """

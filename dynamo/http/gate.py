@@ -13,7 +13,7 @@ A port without a gate lets everybody do everything. Each route tells the gate wh
     "greeting"    nothing, and a wrong credential counts as none
     "nothing"     nothing, and nobody looks at a credential
 
-Any other word is an action on what the path names (`dynamo.rest.client_rights`).
+Any other word is an action on what the path names (`dynamo.rest.permissions`).
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ import attrs
 from dynamo.http.browser_guard import Guard, everybody
 from dynamo.http.connections import Connections
 from dynamo.http.errors import Answer, answer_error
+from dynamo.http.fair_queue import Turns
 from dynamo.http.spool import Spool
-from dynamo.http.turns import Turns
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 

@@ -24,13 +24,13 @@ from twisted.python.failure import Failure
 from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
 
-from dynamo.http.description import UNDESCRIBED, RouteDescription
 from dynamo.http.errors import Answer, status_of
 from dynamo.http.port import NO_BODY, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
+from dynamo.http.route_description import UNDESCRIBED, RouteDescription
 from dynamo.runtime.timeline import CLIENT, Timeline, waiting_for
 
 NOTHING = BufferedBody(b"")
@@ -76,7 +76,7 @@ class Deletion(msgspec.Struct):
 class Identity:
     """The client of a request, as a `dynamo.http.gate.Gate` has found it.
 
-    The defaults are those of a port without a gate. `dynamo.rest.client_rights` adds what the
+    The defaults are those of a port without a gate. `dynamo.rest.permissions` adds what the
     client may do with buckets and files.
     """
 

@@ -18,10 +18,10 @@ from werkzeug.routing import Map, MapAdapter
 
 from dynamo.errors import ClientLeft, Overloaded
 from dynamo.http import error_handlers
-from dynamo.http.description import RouteDescription, description_of
 from dynamo.http.gate import Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
+from dynamo.http.route_description import RouteDescription, description_of
 from dynamo.http.routes import ApiRoutes, Rest
 from dynamo.runtime import timeline
 

@@ -118,7 +118,7 @@ class Replica(Protocol):
     ) -> Deferred[None]:
         """Store a chunk. The Deferred fires when the chunk is on the node's disk.
 
-        The node keeps the chunk until the upload ends (`dynamo.kernel.storage.records.chunk_uses`).
+        The node keeps the chunk until the upload ends (`dynamo.kernel.storage.records.chunk_pins`).
         If `is_verified`, the caller has computed the digest from these very bytes, and its own node
         does not do that again. A peer always does.
         """

@@ -19,7 +19,7 @@ from dynamo.config import Config
 from dynamo.config.cores import find_limited_groups
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.config.verbatim import note_verbatim
-from dynamo.features.multicore.other_parts import is_missed_by_others
+from dynamo.features.multicore.directory_marker import is_missed_by_others
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.ring.layout.host_disks import HostDisks
@@ -27,10 +27,10 @@ from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_folder
 from dynamo.node.node import Node
+from dynamo.runtime.cpu_times import read_processor_times
 from dynamo.runtime.folder import DiskFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
-from dynamo.runtime.processor_times import read_processor_times
 from dynamo.runtime.worker_threads import Run, run_here
 
 __all__ = ["Node", "makeNode", "open_data_directory", "raise_open_files"]

@@ -8,8 +8,8 @@ from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
-from dynamo.features.s3.error_answers import describe_error, describe_error_elsewhere
-from dynamo.features.secret_change.member import OwnSecrets
+from dynamo.features.s3.error_responses import describe_error, describe_error_elsewhere
+from dynamo.features.secret_rotation.member import OwnSecrets
 from dynamo.features.website.hosts import SiteHosts
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients

@@ -23,12 +23,10 @@ from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.backup.monitoring import LastBackupApi, backup_readings
 from dynamo.features.bootstrap.service import Bootstrap
 from dynamo.features.bucket_settings.api import SettingsApi
-from dynamo.features.codes.api import CodesApi
-from dynamo.features.codes.service import Codes, build_downloads
-from dynamo.features.conditions.acceptor import Acceptor
-from dynamo.features.conditions.old_proposals import OldProposals
-from dynamo.features.conditions.take_over import ProposalTakeOver
-from dynamo.features.conditions.writer import ConditionalWriter
+from dynamo.features.conditional_writes.acceptor import Acceptor
+from dynamo.features.conditional_writes.stale_proposals import OldProposals
+from dynamo.features.conditional_writes.take_over import ProposalTakeOver
+from dynamo.features.conditional_writes.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
 from dynamo.features.deliveries.http_client.client import HttpClients
@@ -38,10 +36,12 @@ from dynamo.features.disks.api import DisksApi
 from dynamo.features.disks.salvage import DiskSalvage
 from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.service import Encryption
+from dynamo.features.erasure_coding.api import CodesApi
+from dynamo.features.erasure_coding.service import Codes, build_downloads
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
-from dynamo.features.feed.reading import FeedReader
-from dynamo.features.feed.rules.listening import is_listened
+from dynamo.features.feed.reader import FeedReader
+from dynamo.features.feed.rules.subscriptions import is_listened
 from dynamo.features.feed.service import FeedParts
 from dynamo.features.file_tags.api import FileTagsApi
 from dynamo.features.first_release.responder import FirstReleaseRequests
@@ -58,9 +58,9 @@ from dynamo.features.restore.api import RestoreApi
 from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
 from dynamo.features.scrub.service import answer_slice
-from dynamo.features.secret_change.api import SecretApi
-from dynamo.features.secret_change.member import OwnSecrets
-from dynamo.features.secret_change.service import SecretChanges
+from dynamo.features.secret_rotation.api import SecretApi
+from dynamo.features.secret_rotation.member import OwnSecrets
+from dynamo.features.secret_rotation.service import SecretChanges
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
@@ -74,10 +74,10 @@ from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.features.zips.api import ZipsApi
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.coordinator.extension_points import CoordinatorSeams
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers

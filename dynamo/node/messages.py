@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from dynamo.features.access import messages as access
 from dynamo.features.audit import messages as audit
-from dynamo.features.codes import messages as codes
-from dynamo.features.conditions import messages as conditions
+from dynamo.features.conditional_writes import messages as conditions
 from dynamo.features.deliveries import messages as deliveries
 from dynamo.features.disks import messages as disks
+from dynamo.features.erasure_coding import messages as codes
 from dynamo.features.feed import messages as feed
 from dynamo.features.first_release import messages as first_release
 from dynamo.features.first_release.substitutes import SUBSTITUTES
 from dynamo.features.multicore import messages as multicore
 from dynamo.features.scrub import messages as scrub
-from dynamo.features.secret_change import messages as secret_change
+from dynamo.features.secret_rotation import messages as secret_rotation
 from dynamo.features.trace import messages as trace
 from dynamo.kernel.peers.message_table import MessageTable
 
@@ -28,7 +28,7 @@ PEER_MESSAGES = MessageTable(
     first_release.MESSAGES,
     multicore.MESSAGES,
     scrub.MESSAGES,
-    secret_change.MESSAGES,
+    secret_rotation.MESSAGES,
     trace.MESSAGES,
     substitutes=SUBSTITUTES,
 )

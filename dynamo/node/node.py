@@ -23,7 +23,7 @@ from dynamo.log import make_logger
 from dynamo.node.client_ports import build_client_ports, client_certificate
 from dynamo.node.features import MORE_ERRORS, Features, build_seams
 from dynamo.node.ops import Ops
-from dynamo.ops.greeting import greet, warn_of_doubts
+from dynamo.ops.startup_log import greet, warn_of_doubts
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
 

@@ -14,6 +14,8 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.node.features import Features
 from dynamo.ops.background_api import BackgroundApi
+from dynamo.ops.capacity.store import RoomStore
+from dynamo.ops.capacity.watch import RoomWatch
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
@@ -28,8 +30,6 @@ from dynamo.ops.problems.examiner import Examiner
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.api import RedundancyApi
 from dynamo.ops.redundancy.watch import RedundancyWatch
-from dynamo.ops.room.store import RoomStore
-from dynamo.ops.room.watch import RoomWatch
 
 
 class Ops:

@@ -19,7 +19,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.s3_operations import Notifications
 from dynamo.features.website import s3_operations as website
-from dynamo.features.website.visits import Sites
+from dynamo.features.website.server import Sites
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.node.client_ports import site_hosts

@@ -10,9 +10,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import CallersFault, NotReady
-from dynamo.http.description import about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path

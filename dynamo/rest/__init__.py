@@ -6,7 +6,7 @@
 
 They share the rest with S3 and with the routes of other features:
 
-    client_rights           the questions that a handler can ask about its client
+    permissions             the questions that a handler can ask about its client
     parameters, json_body   the query, the key for retries, and bodies in JSON
     write_headers           the headers of a write: stored, checked or refused
     digests                 the check of a body against what its client has sent

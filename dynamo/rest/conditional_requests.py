@@ -20,7 +20,7 @@ from dynamo.errors import BadRequest, NotOffered
 from dynamo.http.request import Request
 from dynamo.kernel.model.conditions import Condition, Refusal, with_guard
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import rights_of
+from dynamo.rest.permissions import rights_of
 
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
 

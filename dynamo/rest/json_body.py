@@ -16,7 +16,7 @@ from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import read_small, refuse_unheeded
-from dynamo.text.text import decode_text, has_variable, parse_json
+from dynamo.text.decoding import decode_text, has_variable, parse_json
 from dynamo.text.values import Misread, describe_type, join_path, list_choices, read_values
 
 BODY_BYTES_MAX = 4096

@@ -16,9 +16,9 @@ from wsgiref.handlers import format_date_time
 import msgspec
 
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
-from dynamo.http.description import Named, Returned, about
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of

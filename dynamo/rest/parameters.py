@@ -16,9 +16,9 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from dynamo.errors import BadRequest
-from dynamo.http.description import Named, Returned, about
 from dynamo.http.query import Parameters, count_parameters, parse_query
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import RETRY_KEY_BYTES

@@ -11,8 +11,8 @@ from urllib.parse import quote
 import msgspec
 from werkzeug.http import parse_accept_header
 
-from dynamo.http.description import Named, about
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of
@@ -20,7 +20,6 @@ from dynamo.kernel.model.actors import node_of, short_names
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.contexts import context_token
 from dynamo.rest.object_response import (
     NO_SNIFFING,
@@ -33,7 +32,8 @@ from dynamo.rest.object_response import (
     stream_body,
 )
 from dynamo.rest.parameters import Moment
-from dynamo.text.moments import timestamp
+from dynamo.rest.permissions import rights_of
+from dynamo.text.timestamps import timestamp
 
 MIXED = "multipart/mixed"
 SIBLING_COUNT: Named = {"X-Dynamo-Siblings": about(int, "The number of siblings, if above 1.")}

@@ -21,9 +21,9 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 
 from dynamo.errors import BadRequest, NotOffered, TooLarge
-from dynamo.http.description import Named, about
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
+from dynamo.http.route_description import Named, about
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import HTTP_MARK
 from dynamo.rest.conditional_requests import refuse_conditional_write

@@ -15,11 +15,11 @@ from typing import Any
 import attrs
 
 from dynamo.ops.problems.examiner import why_not_ready
-from dynamo.sim.clients import codes, feed_readers, retries, workload
+from dynamo.sim.clients import erasure_coding, feed_readers, retries, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
-from dynamo.sim.faults import faults, host_disks, hosts, scenarios, sleeps
+from dynamo.sim.faults import faults, host_disks, hosts, pauses, scenarios
 from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import STAYING_MIN
@@ -87,7 +87,7 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     else:
         drawn = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
     drawn = _with_readers(drawn)
-    return codes.add(Random(f"{seed}:codes"), drawn) if has_codes(seed) else drawn
+    return erasure_coding.add(Random(f"{seed}:codes"), drawn) if has_codes(seed) else drawn
 
 
 def plan_with_codes(seed: int) -> Plan:
@@ -98,7 +98,7 @@ def plan_with_codes(seed: int) -> Plan:
         drawn = _plan_for_processes(seed, 0, seconds, with_disks=True)
     else:
         drawn = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
-    return codes.add(rng, _with_readers(drawn))
+    return erasure_coding.add(rng, _with_readers(drawn))
 
 
 def plan_with_retries(seed: int) -> Plan:
@@ -138,8 +138,8 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
     scenes = _scenes(stage)
     drawn = _faults(stage, scenes)
     operations = _operations(stage, scenes, drawn)
-    if kinds := sleeps.choose_kinds(stage.dice("sleepers"), links=stage.links):
-        asleep = sleeps.draw(
+    if kinds := pauses.choose_kinds(stage.dice("sleepers"), links=stage.links):
+        asleep = pauses.draw(
             stage.dice("sleeps"),
             names=names[: founders or None],
             clients=stage.clients,

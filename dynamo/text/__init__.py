@@ -1,9 +1,9 @@
 """The one reader for what people type, so that settings, options and bodies take it alike.
 
     quantities   numbers, sizes, rates, lengths of time, true and false
-    moments      points in time
+    timestamps   points in time
     values       the same inside a document, by the types of its fields
-    text         the encodings in which editors and shells save a file, and JSON
+    decoding     the encodings in which editors and shells save a file, and JSON
     pem          files with certificates and private keys
     credentials  our own access keys and tokens
     keys         the access keys of other stores

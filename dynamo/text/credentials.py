@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dynamo.text.text import has_variable, unquote
+from dynamo.text.decoding import has_variable, unquote
 
 _ID = "DK[A-Z2-7]{20}"
 _MISTAKES = (

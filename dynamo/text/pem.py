@@ -11,7 +11,7 @@ import binascii
 import re
 from typing import NamedTuple
 
-from dynamo.text.text import BadText, decode_text
+from dynamo.text.decoding import BadText, decode_text
 
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE")

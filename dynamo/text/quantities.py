@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
-from dynamo.text.text import MARK, has_variable, unquote
+from dynamo.text.decoding import MARK, has_variable, unquote
 
 CHARS_MAX = 100
 """No quantity is longer. So no text can make a reader compute for long."""

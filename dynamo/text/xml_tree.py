@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from xml.etree import ElementTree
 from xml.parsers import expat
 
-from dynamo.text.text import decode_text
+from dynamo.text.decoding import decode_text
 
 
 def read_tree(data: bytes) -> ElementTree.Element:

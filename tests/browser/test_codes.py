@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.sim.clients import requests
 from tests.browser.conftest import Open
-from tests.features.codes.cluster import content
+from tests.features.erasure_coding.cluster import content
 from tests.support.scripted_node import run_command
 from tests.support.served_cluster import ServedCluster
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.login import Login, store_login
-from dynamo.features.s3.verbs.client_settings import S3_CLIENTS, settings_for
+from dynamo.features.s3.commands.client_settings import S3_CLIENTS, settings_for
 from tests.support.scripted_node import Reply, ScriptedNode, member, problem, run_command
 
 PAGE = Path(__file__).parents[2] / "docs/reference/s3.md"

@@ -11,7 +11,7 @@ from threading import Thread
 import pytest
 from blake3 import blake3
 
-from dynamo.cli.verbs.cp import FAILURES_MAX
+from dynamo.cli.commands.cp import FAILURES_MAX
 from dynamo.client.upload import KEPT_BYTES
 from tests.support.scripted_node import (
     FakeTime,

@@ -23,7 +23,7 @@ main()
 LIGHT = """
 import sys
 from dynamo.cli.root import root
-from dynamo.cli.verbs import status
+from dynamo.cli.commands import status
 heavy = {"twisted", "rich", "blake3", "msgspec", "yaml", "lmdb"} & set(sys.modules)
 light = ("dynamo.cli", "dynamo.client", "dynamo.text", "dynamo.features")
 light += ("dynamo.bounds", "dynamo.runtime")

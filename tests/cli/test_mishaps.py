@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.verbs import rm
+from dynamo.cli.commands import rm
 from dynamo.client.login import Login, login_file, store_login
 from tests.support.scripted_node import Reply, run_command
 

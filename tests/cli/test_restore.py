@@ -7,7 +7,7 @@ from datetime import datetime
 
 import pytest
 
-from dynamo.features.restore.verb import read_time
+from dynamo.features.restore.command import read_time
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.client import Client, ConditionFailed, Conflict, Failure, NotFound, places
+from dynamo.client import Client, ConditionFailed, Conflict, Failure, NotFound, paths
 from dynamo.client.results import parse_multipart
 from tests.cli.conftest import _own_environment, store
 from tests.support.processes import free_ports
@@ -52,7 +52,7 @@ def test_the_example_in_the_manual_runs(store: ScriptedNode) -> None:
 def test_any_key_is_stored_listed_and_deleted(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(places, "PAGE", 3)
+    monkeypatch.setattr(paths, "PAGE", 3)
     keys = sorted(["..", ".", "../../photos", "a//b/", "a b+%2F?#", "é☃", "a\nb"])
     for key in keys:
         client.put("photos", key, key.encode())

@@ -15,7 +15,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred
 
-from dynamo.features.s3.verbs.client_settings import settings_for
+from dynamo.features.s3.commands.client_settings import settings_for
 from tests.support.processes import Cluster, free_ports
 
 T = TypeVar("T")

@@ -15,10 +15,10 @@ import pytest
 
 from dynamo import log
 from dynamo.config import ConfigError, build
-from dynamo.config.commands import invitation, login
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.config.secret_strength import is_weak
 from dynamo.config.seed_inquiry import SeedNews
+from dynamo.config.suggested_commands import invitation, login
 from dynamo.features.access.keys import NewKey
 from dynamo.features.access.setup import tell_cluster, tell_first_key
 from tests.support.logs import hearing

@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
-from dynamo.demo.front_door import HEAD_SECONDS, KEPT_MAX, FrontDoor, Visitor
+from dynamo.demo.load_balancer import HEAD_SECONDS, KEPT_MAX, FrontDoor, Visitor
 from dynamo.features.console.api import ConsoleApi
 from dynamo.http.site import site
 from tests.support.http import Response, Wire, read_responses, request_bytes

@@ -19,7 +19,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.task import deferLater
 
-from dynamo.features.multicore.passing.sender import LATE_S, RETURN_S
+from dynamo.features.multicore.forwarding.sender import LATE_S, RETURN_S
 from tests.support.processes import (
     ASK_S,
     POLL_S,

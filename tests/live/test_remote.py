@@ -28,11 +28,11 @@ from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import peer_client
-from dynamo.kernel.replica.earlier_writes import EarlierWrites
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.write_barrier import EarlierWrites
 from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of

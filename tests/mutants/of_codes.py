@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dynamo.errors import DynamoError
-from tests.features.codes import test_files
-from tests.features.codes import test_rules as tests
+from tests.features.erasure_coding import test_files
+from tests.features.erasure_coding import test_rules as tests
 from tests.mutants.patch import Edit, Mutant
 
-CODES = "dynamo.features.codes"
-HOLDER = f"{CODES}.holding:Holder"
-MOVING = f"{CODES}.moving:FragmentMoving"
+CODES = "dynamo.features.erasure_coding"
+HOLDER = f"{CODES}.holder:Holder"
+MOVING = f"{CODES}.rebalance:FragmentMoving"
 ROUNDS = "dynamo.kernel.repair.purge_rounds:PurgeRounds.run"
 NO_ROW = Edit(f"{HOLDER}._confirm", "elif is_there:", "else:")
 
@@ -38,7 +38,7 @@ MUTANTS = (
         "code-frees-before-the-last-yes",
         "An owner frees its copy although one holder has no fragment.",
         tests.test_copies_stay_until_the_last_holder_has_said_yes,
-        Edit(f"{CODES}.asking:_judge", "== holders", ">= holders - 1"),
+        Edit(f"{CODES}.holder_client:_judge", "== holders", ">= holders - 1"),
     ),
     _without(
         "code-takes-a-copy-for-a-fragment",
@@ -75,7 +75,7 @@ MUTANTS = (
         "code-purges-alone",
         "Fragments go as soon as the first owner has dropped their version.",
         tests.test_fragments_stay_while_any_owner_has_the_replaced_version,
-        Edit(f"{CODES}.freeing:Freeing.check", "_is_unneeded(txn, each)", "True"),
+        Edit(f"{CODES}.garbage_collection:Freeing.check", "_is_unneeded(txn, each)", "True"),
     ),
     _without(
         "code-purges-beside-work",
@@ -112,6 +112,6 @@ MUTANTS = (
         "code-frees-with-the-bucket",
         "The fragments of a deleted bucket go while members still have its records.",
         test_files.test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record,
-        Edit(f"{CODES}.freeing:Freeing.are_freed", "_is_empty(txn, bucket_id)", "True"),
+        Edit(f"{CODES}.garbage_collection:Freeing.are_freed", "_is_empty(txn, bucket_id)", "True"),
     ),
 )

@@ -1,21 +1,22 @@
 """Mutants of conditional writes: each leaves out one rule of the protocol.
 
-Each names the situation of `tests.features.conditions.situations` in which the rule matters.
+Each names the situation of `tests.features.conditional_writes.situations` in which the rule
+matters.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.features.conditions.situations import SITUATIONS
+from tests.features.conditional_writes.situations import SITUATIONS
 from tests.mutants.patch import Edit, Mutant
 
 RECORD = "dynamo.kernel.model.record"
-PROPOSALS = "dynamo.features.conditions.rules.proposals"
-ROUND = "dynamo.features.conditions.rounds:Round"
-WRITER = "dynamo.features.conditions.writer:ConditionalWriter"
-ACCEPTOR = "dynamo.features.conditions.acceptor:Acceptor"
-TAKE_OVER = "dynamo.features.conditions.take_over:ProposalTakeOver"
+PROPOSALS = "dynamo.features.conditional_writes.rules.proposals"
+ROUND = "dynamo.features.conditional_writes.rounds:Round"
+WRITER = "dynamo.features.conditional_writes.writer:ConditionalWriter"
+ACCEPTOR = "dynamo.features.conditional_writes.acceptor:Acceptor"
+TAKE_OVER = "dynamo.features.conditional_writes.take_over:ProposalTakeOver"
 PURGE = "dynamo.kernel.storage.records.purge"
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}

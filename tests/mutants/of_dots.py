@@ -157,7 +157,7 @@ MUTANTS = (
         ("I1", "I3"),
         (
             Edit(
-                "dynamo.kernel.coordinator.client_left:require_client",
+                "dynamo.kernel.coordinator.client_disconnects:require_client",
                 "if client_left():",
                 "if False:",
             ),

@@ -14,8 +14,8 @@ from tests.features.feed import test_feed as tests
 from tests.mutants.patch import Edit, Mutant
 
 PAGE = "dynamo.features.feed.rules.page:PageWork"
-LOOKER = "dynamo.features.feed.looking:Looker"
-READER = "dynamo.features.feed.reading:FeedReader"
+LOOKER = "dynamo.features.feed.file_lookup:Looker"
+READER = "dynamo.features.feed.reader:FeedReader"
 RESPONDER = "dynamo.features.feed.responder:FeedResponder"
 LOGS = "dynamo.features.feed.storage.logs"
 WEIGH = "dynamo.features.feed.rules.entries:weigh_change"
@@ -85,7 +85,7 @@ MUTANTS = (
         "Tombstones are purged although a reader may come back.",
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
         Edit(
-            "dynamo.features.feed.trimming:LogTrimming.needs_tombstone",
+            "dynamo.features.feed.retention:LogTrimming.needs_tombstone",
             "return is_deleted_since(",
             "return False and is_deleted_since(",
         ),
@@ -173,6 +173,6 @@ MUTANTS = (
         "feed-orders-by-the-fastest-clock",
         "One clock that is ahead lifts the orders above all that the others will give.",
         tests.test_a_clock_that_is_ahead_does_not_lift_the_orders,
-        Edit("dynamo.features.feed.rules.orders:take_orders", "median_low(", "max("),
+        Edit("dynamo.features.feed.rules.sequencers:take_orders", "median_low(", "max("),
     ),
 )

@@ -8,7 +8,7 @@ from tests.mutants.patch import Edit, Mutant
 from tests.support.cluster import TestCluster
 from tests.support.hanging_sync import HangingSync
 
-WRITES = "dynamo.kernel.coordinator.own_writes:OwnWrites"
+WRITES = "dynamo.kernel.coordinator.local_writes:OwnWrites"
 
 MUTANTS = (
     Mutant(

@@ -102,7 +102,9 @@ MUTANTS = (
         "A node that has slept deletes a version because of what it read before.",
         "I23",
         lifecycle.test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps,
-        Edit("dynamo.kernel.coordinator.client_left:require_recent_read", "+ SOON_S", "+ 1e9"),
+        Edit(
+            "dynamo.kernel.coordinator.client_disconnects:require_recent_read", "+ SOON_S", "+ 1e9"
+        ),
     ),
     _without(
         "own-clock-trusted",
@@ -110,7 +112,7 @@ MUTANTS = (
         "I1",
         lambda: clocks.test_a_try_from_a_clock_that_is_far_ahead_replaces_no_newer_write(False),
         Edit(
-            "dynamo.kernel.membership.agreed_clock:AgreedClock._compare", "own + correction", "own"
+            "dynamo.kernel.membership.cluster_clock:AgreedClock._compare", "own + correction", "own"
         ),
     ),
     _without(

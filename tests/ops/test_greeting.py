@@ -10,7 +10,7 @@ from twisted.logger import LogLevel
 
 from dynamo.config import Config, build
 from dynamo.config.yaml_file import load
-from dynamo.ops.greeting import greet, warnings
+from dynamo.ops.startup_log import greet, warnings
 from tests.support.logs import hearing
 
 STRONG = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"

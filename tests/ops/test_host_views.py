@@ -10,7 +10,7 @@ from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.quorum.counting import fault_clause
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_statuses
-from dynamo.ops.events.repeats import Repeats
+from dynamo.ops.events.deduplication import Repeats
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import DiskState, Neighbour, Partitions, Snapshot
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dynamo.cli.room import room_sentences
+from dynamo.cli.capacity import room_sentences
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.ops.room.store import ROOM
+from dynamo.ops.capacity.store import ROOM
 from tests.support.s3 import S3Cluster
 
 GB, DAY = 10**9, 86400

@@ -6,9 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.ops.capacity.rules import (
+    SAMPLES_MAX,
+    MemberDisk,
+    RoomHistory,
+    RoomSample,
+    find_capacity,
+)
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import DiskState, Snapshot
-from dynamo.ops.room.rules import SAMPLES_MAX, MemberDisk, RoomHistory, RoomSample, find_capacity
 
 HOUR, DAY, GB = 3600, 86400, 10**9
 START = 20_000 * DAY

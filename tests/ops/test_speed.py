@@ -11,11 +11,11 @@ import attrs
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem
 from dynamo.ops.speed.rules import Beat, StallMeter, is_sync_slow
-from dynamo.runtime.processor_times import read_processor_times
+from dynamo.runtime.cpu_times import read_processor_times
 from tests.ops.test_problems import WELL, found, neighbour
 
 PAUSED = SpeedReport("paused", True, 0.2)

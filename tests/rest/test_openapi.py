@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dynamo.client.login import Login
-from dynamo.http.description import UNDESCRIBED, description_of
+from dynamo.http.route_description import UNDESCRIBED, description_of
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.mirrors.bad_days import BadDays
+from dynamo.sim.mirrors.scenario import BadDays
 from dynamo.sim.mirrors.sites import BrokenPromise
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.patch import applied

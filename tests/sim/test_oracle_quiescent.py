@@ -13,7 +13,7 @@ import pytest
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import actor_epochs
-from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkUses
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.listings import ListingChecks

@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.sim.faults import sleeps
+from dynamo.sim.faults import pauses
 from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.run import plan
@@ -22,7 +22,7 @@ NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
 def drawn(seed: int) -> Script:
-    return sleeps.draw(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
+    return pauses.draw(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
 
 
 def test_sleeps_last_from_a_tenth_of_a_second_to_a_minute() -> None:
@@ -31,7 +31,7 @@ def test_sleeps_last_from_a_tenth_of_a_second_to_a_minute() -> None:
     lengths = [fault.seconds for fault in faults]
     assert min(lengths) < 0.2
     assert max(lengths) > 40.0
-    assert all(sleeps.SHORTEST_S <= length <= sleeps.LONGEST_S for length in lengths)
+    assert all(pauses.SHORTEST_S <= length <= pauses.LONGEST_S for length in lengths)
 
 
 def test_clients_write_delete_and_retry_in_buckets_of_both_conflict_rules() -> None:
@@ -53,7 +53,7 @@ def test_the_sleeping_node_is_the_first_owner_of_the_written_files() -> None:
     scenes = drawn(1)
     for fault, begun in ((fault, fault.at) for fault in scenes.faults):
         around = [o for o in scenes.operations if begun <= o.at <= begun + 1.0 and o.key]
-        files = [o for o in around if not o.bucket.startswith(sleeps.NAPPING)]
+        files = [o for o in around if not o.bucket.startswith(pauses.NAPPING)]
         assert files
         for operation in files:
             bucket_id = Bucket(operation.bucket, generation=1).bucket_id

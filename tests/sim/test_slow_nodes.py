@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.ops.problems.rules.speed_rules import CODES
 from dynamo.sim.shell import Cluster
 

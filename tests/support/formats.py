@@ -17,7 +17,7 @@ from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 
 PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
-WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
+WITHIN_A_HOST = "dynamo.features.multicore.forwarding.connection"
 """Its messages go only between processes of one release."""
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),

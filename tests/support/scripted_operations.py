@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from dynamo.features.backup.rules import exchange
-from dynamo.features.backup.rules.saved import Catalog, SavedBucket
+from dynamo.features.backup.rules import protocol
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.s3 import ADMIN, API_PORT
 from tests.support.sites import Site
@@ -41,29 +41,29 @@ def make_site(folder: Path) -> Site:
 
 def back_up_and_restore(send: Send) -> None:
     def post(route: str, request: msgspec.Struct, returns: Any = None, content: bytes = b"") -> Any:
-        body = send("POST", f"/v1/backup/{route}", exchange.frame(request) + content)
+        body = send("POST", f"/v1/backup/{route}", protocol.frame(request) + content)
         return body if returns is None else msgspec.msgpack.decode(body, type=returns)
 
     (saved,) = msgspec.msgpack.decode(send("GET", "/v1/backup/catalog", b""), type=Catalog).buckets
     source = saved.name, saved.id
-    post("changes", exchange.ChangesWanted(*source))
-    (record,) = post("listing", exchange.ListingWanted(*source), exchange.ListedRecords).records
+    post("changes", protocol.ChangesWanted(*source))
+    (record,) = post("listing", protocol.ListingWanted(*source), protocol.ListedRecords).records
     name, (version,) = (record.key, record.version_id), record.versions
-    post("records", exchange.RecordsWanted(*source, [name]))
-    wanted = exchange.ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
+    post("records", protocol.RecordsWanted(*source, [name]))
+    wanted = protocol.ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
     assert post("content", wanted) == CONTENT
     assert post("verify", wanted, bool)
 
-    post("entries", exchange.EntriesToRestore())
+    post("entries", protocol.EntriesToRestore())
     renamed = msgspec.structs.replace(saved, name="restored")
-    target = "restored", post("buckets", exchange.BucketToRestore(renamed), SavedBucket).id
-    post("files", exchange.RecordsToRestore(*target, []))
+    target = "restored", post("buckets", protocol.BucketToRestore(renamed), SavedBucket).id
+    post("files", protocol.RecordsToRestore(*target, []))
     upload = post(
-        "uploads", exchange.UploadWanted(*target, "file", "0" * 32), exchange.SegmentUpload
+        "uploads", protocol.UploadWanted(*target, "file", "0" * 32), protocol.SegmentUpload
     )
-    segment = exchange.SegmentToStore(*target, "file", upload.id, 1)
-    post("segments", segment, content=bytes(exchange.SEGMENT_BYTES))
-    post("finish", exchange.BucketToFinish(*target, {}))
+    segment = protocol.SegmentToStore(*target, "file", upload.id, 1)
+    post("segments", segment, content=bytes(protocol.SEGMENT_BYTES))
+    post("finish", protocol.BucketToFinish(*target, {}))
 
 
 def administer(send: Send, site: Site, disk: Path) -> None:

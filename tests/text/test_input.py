@@ -11,8 +11,8 @@ from dynamo.errors import BadRequest
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases
 from dynamo.text.credentials import find_mistake, tidy_key
+from dynamo.text.decoding import decode_text
 from dynamo.text.keys import split_key
-from dynamo.text.moments import read_deadline
 from dynamo.text.quantities import (
     read_days,
     read_duration,
@@ -24,7 +24,7 @@ from dynamo.text.quantities import (
     read_truth,
     read_whole,
 )
-from dynamo.text.text import decode_text
+from dynamo.text.timestamps import read_deadline
 from dynamo.text.values import DAYS, RATE, SIZE
 from dynamo.text.xml_tree import read_tree
 

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.text.moments import read_moment, timestamp
 from dynamo.text.phrases import moment
+from dynamo.text.timestamps import read_moment, timestamp
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
 

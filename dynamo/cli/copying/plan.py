@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.places import (
+from dynamo.client.paths import (
     StoredPath,
     files_in,
     find_file,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dynamo.cli.setup.address import check_address, choose_address
-from dynamo.cli.setup.own_node import CONF_HELP, SECRET, find_conf, invitation_notes, load_conf
+from dynamo.cli.setup.local_node import CONF_HELP, SECRET, find_conf, invitation_notes, load_conf
 from dynamo.cli.setup.programs import start_command
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.node_list import is_loopback
@@ -186,8 +186,8 @@ def _wait(session: Session, is_done: Callable[[], bool], seconds: float) -> bool
 
 def _credentials(configs: Sequence[Config]) -> dict[str, str]:
     """Return a word for a shell for each credential that these nodes have, by its variable."""
-    from dynamo.config.commands import credential
     from dynamo.config.secret_folder import SecretFolder
+    from dynamo.config.suggested_commands import credential
 
     found = {}
     for config in configs:
@@ -199,8 +199,8 @@ def _credentials(configs: Sequence[Config]) -> dict[str, str]:
 
 def _tell(configs: Sequence[Config]) -> None:
     """Print how to log in, and how to add a node."""
-    from dynamo.config.commands import invitation, login
     from dynamo.config.first_start import Preparation
+    from dynamo.config.suggested_commands import invitation, login
 
     config = configs[0]
     prepared = Preparation(config, () if config.tls.cert else config.cluster.secrets)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
-from dynamo.cli.setup.own_node import CONF, SECRET, remember_conf
+from dynamo.cli.setup.local_node import CONF, SECRET, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
 from dynamo.client.failure import WRONG_USE, Failure

@@ -7,7 +7,7 @@ from shlex import quote
 
 import click
 
-from dynamo.cli.setup.own_node import CONF_HELP, find_conf, invitation_notes, load_conf
+from dynamo.cli.setup.local_node import CONF_HELP, find_conf, invitation_notes, load_conf
 from dynamo.client.failure import Failure
 
 
@@ -22,8 +22,8 @@ def command(conf: str | None) -> None:
     # These need packages that take long to import.
     import msgspec
 
-    from dynamo.config.commands import invitation
     from dynamo.config.seed_inquiry import ask_seeds, serves_everybody
+    from dynamo.config.suggested_commands import invitation
 
     path = conf or find_conf()
     config = load_conf(path, os.environ)

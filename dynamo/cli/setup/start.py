@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from dynamo.cli.setup.own_node import CONF_HELP, find_conf
+from dynamo.cli.setup.local_node import CONF_HELP, find_conf
 from dynamo.cli.setup.programs import run_node
 from dynamo.client.failure import WRONG_USE, Failure
 

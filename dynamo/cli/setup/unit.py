@@ -11,7 +11,7 @@ import click
 from dynamo.cli.setup.programs import find_program, list_twistd_arguments
 from dynamo.client.failure import Failure
 from dynamo.kernel.hosts import PROCESSES_MAX
-from dynamo.text.text import unquote
+from dynamo.text.decoding import unquote
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
 DATA_DIR = "/var/lib/dynamo"

@@ -6,7 +6,7 @@ Keys and rights are entries of the kernel's table of buckets.
     service                 builds all of this for a node
     gate                    decides for each request, by the right that stands at its route
     credentials             finds out who the client is
-    rights                  the questions that handlers can ask about their client
+    permissions             the questions that handlers can ask about their client
     condition_values        the facts about a request that bucket policies compare
     key_limits              the share of connections and memory that one key may use
     keys, keys_api          keys, their rights, the admin token, and links
@@ -16,5 +16,5 @@ Keys and rights are entries of the kernel's table of buckets.
     setup                   the first key and the admin token of a cluster
     openapi                 the credentials in `/openapi.json`
     rules/                  signatures, rights, ACLs and policies, without I/O
-    verbs/                  `dynamo key`, `dynamo token` and `dynamo link`
+    commands/               `dynamo key`, `dynamo token` and `dynamo link`
 """

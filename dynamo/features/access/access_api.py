@@ -10,10 +10,10 @@ import attrs
 import msgspec
 
 from dynamo.features.access.keys_api import KeyJson, KeysApi
-from dynamo.features.access.rights import access_of
-from dynamo.http.description import describe
+from dynamo.features.access.permissions import access_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 

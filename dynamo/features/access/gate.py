@@ -14,7 +14,7 @@ from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.condition_values import ConditionValues
 from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Credentials, Principal
 from dynamo.features.access.key_limits import admit
-from dynamo.features.access.rights import RequestAccess, StoredRights, access_of, stored_rights
+from dynamo.features.access.permissions import RequestAccess, StoredRights, access_of, stored_rights
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.decision import (
     Access,

@@ -15,7 +15,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
 from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_end_ms
-from dynamo.features.access.rights import StoredRights, stored_rights
+from dynamo.features.access.permissions import StoredRights, stored_rights
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.decision import Access, Decision, decide, decide_listing
 from dynamo.features.access.rules.entries import KeyPolicy
@@ -23,16 +23,16 @@ from dynamo.features.access.rules.identity_policy import KEY_POLICY_BYTES_MAX
 from dynamo.features.access.rules.policy_conditions import KEYS_OF_TAGS, PolicyError, read_key
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
 from dynamo.http.browser_guard import require_json
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import read_small, refuse_unheeded
-from dynamo.text.text import BadText, decode_text
+from dynamo.text.decoding import BadText, decode_text
 
 _ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | {
     "read": "GetObject",

@@ -21,10 +21,10 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.config.commands import credential, curl, invitation, login
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
+from dynamo.config.suggested_commands import credential, curl, invitation, login
 from dynamo.errors import DynamoError
 from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey, token_digest
 from dynamo.features.access.messages import TokenDelivery, TokenReply

@@ -9,5 +9,5 @@ Each process records what it was asked itself, through the server's seam `Audit`
     segments   the files of the log, within their limit of room
     messages   the question to a member
     api        `GET /v1/audit`
-    verb       `dynamo audit`
+    command    `dynamo audit`
 """

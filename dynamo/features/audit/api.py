@@ -20,15 +20,15 @@ from dynamo.features.audit.rules import (
     Place,
     merge_findings,
 )
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
-from dynamo.text.moments import read_moment, timestamp
+from dynamo.text.timestamps import read_moment, timestamp
 
 PAGE_MAX = 1000
 FOUND_MAX = 10_000

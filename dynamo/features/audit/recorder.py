@@ -25,7 +25,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
 from dynamo.log import LogFile
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 REFUSALS_MAX = 10
 """Refusals that are recorded in one second. Anybody can cause them."""

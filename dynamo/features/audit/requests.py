@@ -11,7 +11,7 @@ from dynamo.features.audit.rules import REFUSED, AuditEntry, Kind, outcome_of
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.kernel.model.formats.authors import decode_author
-from dynamo.rest.client_rights import rights_of
+from dynamo.rest.permissions import rights_of
 
 TARGET_CHARS_MAX = 1400
 """The names of a bucket and a file fit, with a route before them."""

@@ -1,4 +1,4 @@
-"""The routes that `dynamo backup` calls (`dynamo.features.backup.rules.exchange`)."""
+"""The routes that `dynamo backup` calls (`dynamo.features.backup.rules.protocol`)."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest, MissingChunks, NoSuchBucket, Refused, TooLarge
 from dynamo.features.backup.catalog import ClusterCatalog
-from dynamo.features.backup.reading import CONTENT_MISSING, BackupSource
-from dynamo.features.backup.rules import exchange
-from dynamo.features.backup.writing import BodySection, RestoreTarget
+from dynamo.features.backup.export import CONTENT_MISSING, BackupSource
+from dynamo.features.backup.ingest import BodySection, RestoreTarget
+from dynamo.features.backup.rules import protocol
 from dynamo.features.feed.rules.changes import PositionExpired
-from dynamo.http.description import Returned, RouteDescription, describe
 from dynamo.http.errors import Answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import Returned, RouteDescription, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
@@ -25,10 +25,10 @@ from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
 T = TypeVar("T")
 
-_BYTES = {exchange.MEDIA_TYPE: bytes}
-_HEADERS = [(b"Content-Type", exchange.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
+_BYTES = {protocol.MEDIA_TYPE: bytes}
+_HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
 _ANSWERS = {200: Returned(_BYTES, "The result, for `dynamo backup`.")}
-_CHANGES = (exchange.EntriesToRestore, exchange.BucketToRestore, exchange.BucketToFinish)
+_CHANGES = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
 """The requests that are about more than files."""
 
 _OF_PROXIES = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
@@ -67,17 +67,17 @@ class BackupApi:
     @_described(PositionExpired)
     async def list_changed_files(self, request: Request) -> Answer:
         """Name the files that have changed in any way."""
-        wanted = await _read(request, exchange.ChangesWanted)
+        wanted = await _read(request, protocol.ChangesWanted)
         bucket = await self.catalog.find(wanted)
         page = await self.catalog.feed.read(bucket.name, wanted.position or None, with_minor=True)
         keys = [change.key for change in page.changes]
-        return _answer(exchange.ChangedFiles(keys, page.next, page.has_more, page.is_complete))
+        return _answer(protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete))
 
     @app.route("/v1/backup/listing", methods=["POST"])
     @_described()
     async def list_records(self, request: Request) -> Answer:
         """List files with all their versions and siblings."""
-        wanted = await _read(request, exchange.ListingWanted)
+        wanted = await _read(request, protocol.ListingWanted)
         source = await self._source(wanted)
         return _answer(await source.list_records(wanted.after, wanted.until))
 
@@ -85,7 +85,7 @@ class BackupApi:
     @_described()
     async def read_records(self, request: Request) -> Answer:
         """Read small files, and the names of the chunks of large ones."""
-        wanted = await _read(request, exchange.RecordsWanted)
+        wanted = await _read(request, protocol.RecordsWanted)
         for name in wanted.names:
             _check_name(*name)
         source = await self._source(wanted)
@@ -95,7 +95,7 @@ class BackupApi:
     @_described(Refused("replaced", "The version is gone."), Refused("missing", CONTENT_MISSING))
     async def read_content(self, request: Request) -> None:
         """Read bytes of a large file as they are stored."""
-        wanted = await _read(request, exchange.ContentWanted)
+        wanted = await _read(request, protocol.ContentWanted)
         _check_name(wanted.key, wanted.version_id)
         source = await self._source(wanted)
         length = (b"Content-Length", b"%d" % (wanted.stop - wanted.start))
@@ -114,10 +114,10 @@ class BackupApi:
     @_described(Refused("replaced", "The version is gone."))
     async def verify_content(self, request: Request) -> Answer:
         """Tell whether a range of a large file can be read, without sending it."""
-        wanted = await _read(request, exchange.ContentWanted)
+        wanted = await _read(request, protocol.ContentWanted)
         _check_name(wanted.key, wanted.version_id)
-        if wanted.stop - wanted.start > exchange.SEGMENT_BYTES:
-            raise TooLarge("range", exchange.SEGMENT_BYTES)
+        if wanted.stop - wanted.start > protocol.SEGMENT_BYTES:
+            raise TooLarge("range", protocol.SEGMENT_BYTES)
         source = await self._source(wanted)
         return _answer(await source.is_readable(wanted))
 
@@ -125,7 +125,7 @@ class BackupApi:
     @_described(Refused("settings_changed", "The access settings changed during the restore."))
     async def restore_entries(self, request: Request) -> Answer:
         """Restore access keys, permissions, revocations and remotes."""
-        wanted = await _read(request, exchange.EntriesToRestore)
+        wanted = await _read(request, protocol.EntriesToRestore)
         self.catalog.require_restores()
         return _answer(await self.catalog.restore_entries(wanted))
 
@@ -133,7 +133,7 @@ class BackupApi:
     @_described(Refused("other_bucket", "The cluster has another bucket of this name."))
     async def begin_bucket(self, request: Request) -> Answer:
         """Make a bucket as a backup has it."""
-        wanted = await _read(request, exchange.BucketToRestore)
+        wanted = await _read(request, protocol.BucketToRestore)
         self.catalog.require_restores()
         return _answer(await self.catalog.begin_bucket(wanted))
 
@@ -141,7 +141,7 @@ class BackupApi:
     @_described()
     async def restore_records(self, request: Request) -> Answer:
         """Store files under their old times and version ids."""
-        wanted = await _read(request, exchange.RecordsToRestore)
+        wanted = await _read(request, protocol.RecordsToRestore)
         for record in wanted.records:
             _check_name(record.key, record.version_id)
         target = await self._target(wanted)
@@ -151,7 +151,7 @@ class BackupApi:
     @_described()
     async def find_upload(self, request: Request) -> Answer:
         """Begin to restore a very large file, or find out how far that is."""
-        wanted = await _read(request, exchange.UploadWanted)
+        wanted = await _read(request, protocol.UploadWanted)
         check_key(wanted.key)
         target = await self._target(wanted)
         return _answer(await target.find_upload(wanted))
@@ -160,7 +160,7 @@ class BackupApi:
     @_described()
     async def store_segment(self, request: Request) -> Answer:
         """Store a segment of a very large file."""
-        wanted = await _read(request, exchange.SegmentToStore)
+        wanted = await _read(request, protocol.SegmentToStore)
         check_key(wanted.key)
         target = await self._target(wanted)
         await target.store_segment(wanted, request.body)
@@ -170,13 +170,13 @@ class BackupApi:
     @_described()
     async def finish_bucket(self, request: Request) -> Answer:
         """Give a restored bucket its lifecycle rules, webhooks and mirrors."""
-        await self.catalog.finish_bucket(await _read(request, exchange.BucketToFinish))
+        await self.catalog.finish_bucket(await _read(request, protocol.BucketToFinish))
         return _answer(None)
 
-    async def _source(self, wanted: exchange.OfBucket) -> BackupSource:
+    async def _source(self, wanted: protocol.OfBucket) -> BackupSource:
         return BackupSource(self.catalog.coordinator, await self.catalog.find(wanted))
 
-    async def _target(self, wanted: exchange.OfBucket) -> RestoreTarget:
+    async def _target(self, wanted: protocol.OfBucket) -> RestoreTarget:
         self.catalog.require_restores()
         return RestoreTarget(self.catalog.coordinator, await self.catalog.find(wanted))
 
@@ -185,9 +185,9 @@ async def _read(request: Request, kind: type[T]) -> T:
     """Return the struct at the beginning of a body."""
     read_query(request, NO_PARAMETERS)
     request.audit_note = AuditNote(is_change=kind in _CHANGES)
-    size = int.from_bytes(await request.body.read(exchange.LENGTH_BYTES))
-    if size > exchange.STRUCT_BYTES_MAX:
-        raise TooLarge("request", exchange.STRUCT_BYTES_MAX)
+    size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
+    if size > protocol.STRUCT_BYTES_MAX:
+        raise TooLarge("request", protocol.STRUCT_BYTES_MAX)
     data = await BodySection(request.body, size).read(size)
     request.access.confirm()
     try:

@@ -18,15 +18,7 @@ from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, Refused
 from dynamo.features.access.rules.entries import FIRST, key_entry_name, right_of
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.permissions.table import PermissionTable, read_permissions
-from dynamo.features.backup.rules.exchange import (
-    BucketToFinish,
-    BucketToRestore,
-    EntriesToRestore,
-    OfBucket,
-    Outcome,
-)
-from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
-from dynamo.features.backup.rules.saved import (
+from dynamo.features.backup.rules.manifest import (
     Catalog,
     SavedBucket,
     SavedEntry,
@@ -35,8 +27,16 @@ from dynamo.features.backup.rules.saved import (
     save_fields,
     with_fields,
 )
+from dynamo.features.backup.rules.protocol import (
+    BucketToFinish,
+    BucketToRestore,
+    EntriesToRestore,
+    OfBucket,
+    Outcome,
+)
+from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
 from dynamo.features.feed.rules.changes import Feed
-from dynamo.features.feed.rules.listening import LISTENED, NOTIFICATION, REPLICATION
+from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
 from dynamo.features.secrets.rules import SEALING_KEY_BYTES
 from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys

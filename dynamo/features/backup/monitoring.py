@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge

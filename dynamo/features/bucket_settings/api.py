@@ -27,17 +27,17 @@ from dynamo.features.lifecycle.settings import (
 from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.website.rules import WEBSITE, Website, check_pages, decode_site, encode_site
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
+from dynamo.rest.permissions import rights_of
 
 _ACTIONS = {
     "versioning": "BucketVersioning",

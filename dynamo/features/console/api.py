@@ -19,9 +19,9 @@ from blake3 import blake3
 from msgspec import UNSET, UnsetType
 
 from dynamo.features.console.scripts import join_scripts
-from dynamo.http.description import Returned, about, describe
 from dynamo.http.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG

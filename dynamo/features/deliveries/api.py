@@ -10,9 +10,9 @@ import msgspec
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.versioning.api import bucket_name
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge

@@ -8,11 +8,11 @@ import msgspec
 from dynamo.errors import Refused
 from dynamo.features.disks.salvage import DiskSalvage, SalvageProgress, SalvageRequest
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.rest.json_body import read_json
 
 UNHEARD_S = 60.0

@@ -24,7 +24,7 @@ from dynamo.kernel.storage.disk.chunk_files import content_of
 from dynamo.kernel.storage.disk.chunks import verify
 from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
-from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
+from dynamo.kernel.storage.disk.quarantine import UNCLAIMED
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES, Ranges

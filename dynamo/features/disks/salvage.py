@@ -31,10 +31,10 @@ from dynamo.errors import (
     NotReady,
     Refused,
 )
-from dynamo.features.codes.messages import FragmentsLost, ListFragments
-from dynamo.features.codes.moving import FragmentMoving
 from dynamo.features.disks.messages import AdoptFragment, ChunksUnused
 from dynamo.features.disks.retired_disk import CHUNK_FOLDERS, RetiredDisk, StoredFile, find_retired
+from dynamo.features.erasure_coding.messages import FragmentsLost, ListFragments
+from dynamo.features.erasure_coding.rebalance import FragmentMoving
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of

@@ -20,8 +20,6 @@ from twisted.internet.task import deferLater
 
 from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, Refused
-from dynamo.features.codes.forecasts import Forecasts
-from dynamo.features.codes.rules.forecast import CodedFilesForecast
 from dynamo.features.disks import folders as local_folders
 from dynamo.features.disks.folders import DiskFolders
 from dynamo.features.disks.rules import plan
@@ -42,6 +40,8 @@ from dynamo.features.disks.rules.disk_list import (
     is_at,
 )
 from dynamo.features.disks.start import ANSWER_S, list_processes, new_id
+from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import MemberStatus

@@ -4,9 +4,9 @@ It plugs in as a `CommitHook`, a `Task`, a `TombstoneKeeper`, with peer messages
 
     service    builds the parts
     api        the route
-    reading    reads a page from the logs of all members; `looking` finds the state of its files
-    waiting    the readers that wait for a change
+    reader     reads a page from the logs of all members; `file_lookup` finds the state of its files
+    long_polling  the readers that wait for a change
     responder  keeps this member's logs (`storage/`), and answers the `messages` of readers
-    trimming   how long entries and tombstones stay
+    retention  how long entries and tombstones stay
     rules/     entries, pages and positions, without I/O
 """

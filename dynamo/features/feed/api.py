@@ -11,15 +11,15 @@ from msgspec import UNSET, UnsetType
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed, PositionExpired
 from dynamo.features.versioning.api import bucket_name
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.names import check_prefix
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
-from dynamo.text.moments import timestamp
+from dynamo.rest.permissions import rights_of
+from dynamo.text.timestamps import timestamp
 
 WAIT_S_MAX = 60.0
 """Seconds after which a reader gets an empty page, even if it would wait longer."""

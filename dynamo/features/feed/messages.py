@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from dynamo.features.feed.rules.copies import FileCopy
 from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
+from dynamo.features.feed.rules.replica_states import FileCopy
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 

@@ -11,13 +11,13 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import Corrupt, DynamoError, NotReady
 from dynamo.features.feed.messages import FeedLook, FeedLookReply, FeedRead, FeedReadReply, FeedWake
 from dynamo.features.feed.rules.changes import PAGE_MAX
-from dynamo.features.feed.rules.copies import FileCopy
 from dynamo.features.feed.rules.entries import LogExcerpt
 from dynamo.features.feed.rules.page import MemberNews
+from dynamo.features.feed.rules.replica_states import FileCopy
 from dynamo.features.feed.storage import logs
 from dynamo.features.feed.storage.files import VERSIONS_MAX, next_files, read_file
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.replica.local import Handler

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dynamo.features.feed.reading import FeedReader
+from dynamo.features.feed.long_polling import Waiters
+from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.responder import FeedResponder
-from dynamo.features.feed.trimming import LogTrimming
-from dynamo.features.feed.waiting import Waiters
+from dynamo.features.feed.retention import LogTrimming
 from dynamo.kernel.assembly.kernel import Kernel
 
 

@@ -8,12 +8,12 @@ from blake3 import blake3
 
 from dynamo.errors import NoSuchFile, PreconditionFailed
 from dynamo.features.access.condition_values import show_to_policy
-from dynamo.features.access.rights import access_of, stored_rights
+from dynamo.features.access.permissions import access_of, stored_rights
 from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions, change_notes
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT

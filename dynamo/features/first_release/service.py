@@ -30,7 +30,7 @@ from dynamo.errors import (
 from dynamo.features.first_release.members import first_release_members
 from dynamo.features.first_release.messages import Coordinate, CoordinateReply, FirstDraft
 from dynamo.features.first_release.tokens import CompatibleTokens
-from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.interfaces import ClusterView

@@ -23,7 +23,7 @@ import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.audit.recorder import AuditLog
-from dynamo.features.conditions.rules.proposals import place_behind
+from dynamo.features.conditional_writes.rules.proposals import place_behind
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
 from dynamo.features.s3.multipart.stored_parts import remove_upload
@@ -39,7 +39,7 @@ from dynamo.features.versioning.rules.file_versions import (
 )
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.features.versioning.version_changes import remove_version, replace_version
-from dynamo.kernel.coordinator.client_left import require_recent_read
+from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan

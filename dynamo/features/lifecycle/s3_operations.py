@@ -38,7 +38,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 ID_MAX = 255
 KEPT_MAX = 100

@@ -16,5 +16,5 @@ They are a `TargetKind` of `dynamo.features.deliveries`.
     tombstones             the `TombstoneKeeper` for deletes that have come by offers
     rules/                 the configuration, offers, and when a copy may be the last one
     api, remotes_api       the routes; `s3_operations` has `?replication`
-    verbs/                 `dynamo mirror` and `dynamo remote`
+    commands/              `dynamo mirror` and `dynamo remote`
 """

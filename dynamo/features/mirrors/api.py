@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, Refused, SettingsFull
-from dynamo.features.access.rights import access_of
+from dynamo.features.access.permissions import access_of
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.mismatches import Difference
 from dynamo.features.mirrors.remotes_api import BODY_BYTES_MAX, REMOTE_FAILED
@@ -29,9 +29,9 @@ from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.verify import Depth, verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path

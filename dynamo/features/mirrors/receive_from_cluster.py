@@ -9,7 +9,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady
-from dynamo.features.access.rights import RequestAccess
+from dynamo.features.access.permissions import RequestAccess
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
@@ -45,8 +45,8 @@ from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
+from dynamo.kernel.model.formats.merge_attributes import LOCKS, RETENTION
 from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
-from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.byte_source import ByteSource

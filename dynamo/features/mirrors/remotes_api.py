@@ -20,9 +20,9 @@ from dynamo.features.mirrors.rules.configuration import (
 )
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.http.certificates import read_authorities
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_prefix
 from dynamo.rest.json_body import read_json

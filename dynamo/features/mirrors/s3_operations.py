@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element
 
 import msgspec
 
-from dynamo.features.feed.rules.listening import REPLICATION
+from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.receive_from_cluster import OfferReceiver, make_greeting
 from dynamo.features.mirrors.remotes import read_remotes
 from dynamo.features.mirrors.rules.configuration import (
@@ -44,7 +44,7 @@ from dynamo.features.s3.xml import (
     xml_answer,
 )
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import to_the_end
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_prefix
 

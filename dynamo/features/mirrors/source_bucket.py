@@ -10,7 +10,7 @@ import msgspec
 
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.feed.rules.copies import last_stamp
+from dynamo.features.feed.rules.replica_states import last_stamp
 from dynamo.features.mirrors.rules.last_copies import KnownState
 from dynamo.features.mirrors.stored_state import StoredState
 from dynamo.features.versioning.rules.file_versions import versioning_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 
 from dynamo.config.schema import KEEP_S
-from dynamo.features.feed.rules.copies import is_deleted_since
-from dynamo.features.feed.rules.listening import is_listened
+from dynamo.features.feed.rules.replica_states import is_deleted_since
+from dynamo.features.feed.rules.subscriptions import is_listened
 from dynamo.features.mirrors.rules.offers import COPIED
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Record

@@ -6,7 +6,7 @@
     supervisor_messages.py    what the two sides say to each other
     log_relay.py              the log of all processes
     ports.py, directories.py, other_parts.py   the ports and data directories of the processes
-    passing/                  hands a request to the process that owns its file
+    forwarding/               hands a request to the process that owns its file
     processes.py, messages.py   questions and orders of operators to all processes
     host_problems.py          the problems of all processes, as one list
 

@@ -14,9 +14,9 @@ from itertools import count
 from pathlib import Path
 
 from dynamo.config.member_settings import member_directory
-from dynamo.features.multicore.other_parts import OTHER_PARTS
+from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
-from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, UNCLAIMED, has_entries
+from dynamo.kernel.storage.disk.quarantine import DAMAGED, LOST_FILES, UNCLAIMED, has_entries
 from dynamo.runtime.atomic_file import sync_directory
 
 HANDED_OVER = "handed_over"

@@ -15,7 +15,7 @@ import attrs
 from twisted.logger import LogLevel
 
 from dynamo.bounds import BoundedMap
-from dynamo.ops.events.repeats import without_measures
+from dynamo.ops.events.deduplication import without_measures
 
 REPEATED_S = 30.0
 """Seconds for which a line is left out if another process has logged the same."""

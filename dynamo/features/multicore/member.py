@@ -19,11 +19,11 @@ from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.directories import note_handed_over
-from dynamo.features.multicore.other_parts import keep_note
-from dynamo.features.multicore.passing.link import link_address
-from dynamo.features.multicore.passing.owners import OwnerFinder
-from dynamo.features.multicore.passing.receiver import RequestReceiver
-from dynamo.features.multicore.passing.sender import RequestSender
+from dynamo.features.multicore.directory_marker import keep_note
+from dynamo.features.multicore.forwarding.connection import link_address
+from dynamo.features.multicore.forwarding.owners import OwnerFinder
+from dynamo.features.multicore.forwarding.receiver import RequestReceiver
+from dynamo.features.multicore.forwarding.sender import RequestSender
 from dynamo.features.multicore.ports import listen_on_lanes
 from dynamo.features.multicore.supervisor_messages import Decoder, Start
 from dynamo.http.client_ports import ClientPorts

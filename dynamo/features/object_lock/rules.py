@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.kernel.model.record import Version
 

@@ -36,10 +36,10 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, can_lock
 from dynamo.kernel.model.record import Version
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 DAYS_MAX = 36_500
 YEARS_MAX = 100

@@ -9,8 +9,8 @@ import attrs
 
 from dynamo.errors import CallersFault
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.kernel.coordinator.extension_points import CurrentFiles
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
-from dynamo.kernel.coordinator.seams import CurrentFiles
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import keeps_versions
 

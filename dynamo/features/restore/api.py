@@ -11,7 +11,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
-from dynamo.features.access.rights import access_of
+from dynamo.features.access.permissions import access_of
 from dynamo.features.restore.rules import VersionRetention
 from dynamo.features.restore.service import (
     RestoredFile,
@@ -20,16 +20,16 @@ from dynamo.features.restore.service import (
     require_versioning,
 )
 from dynamo.features.versioning.api import bucket_name
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import Moment
-from dynamo.text.moments import read_moment, timestamp
+from dynamo.text.timestamps import read_moment, timestamp
 
 AHEAD_MS = 5000
 """The time by which the clock of a client that asks for the present may be ahead."""

@@ -14,8 +14,8 @@ from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, read_history, written_ms
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.merge_attributes import LOCKS
 from dynamo.kernel.model.formats.metadata import shown_meta
-from dynamo.kernel.model.formats.notes import LOCKS
 from dynamo.kernel.model.formats.versions import NULL, VERSIONING
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version

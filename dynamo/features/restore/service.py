@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
-from dynamo.features.access.rights import RequestAccess, access_of, stored_rights
+from dynamo.features.access.permissions import RequestAccess, access_of, stored_rights
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
@@ -21,7 +21,7 @@ from dynamo.features.restore.contents import (
     read_histories,
     upload_again,
 )
-from dynamo.features.restore.notes import Remark, RestoredNotes
+from dynamo.features.restore.metadata import Remark, RestoredNotes
 from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
@@ -37,7 +37,7 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import Moment
 from dynamo.runtime.outcomes import all_results
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 LOOKED_MAX = 1000
 CHANGED_MAX = 200

@@ -23,6 +23,6 @@ hands them in.
     unsupported_operations    settings of features that do not exist here
     storage_classes           `x-amz-storage-class`
     minio/                    MinIO's health checks and its listings with metadata
-    slow_answers              keeps the connection of a long copy alive
-    verbs/                    `dynamo connect`
+    keepalive_responses       keeps the connection of a long copy alive
+    commands/                 `dynamo connect`
 """

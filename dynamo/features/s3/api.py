@@ -27,13 +27,13 @@ from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
-from dynamo.features.s3.error_answers import answer_error
+from dynamo.features.s3.error_responses import answer_error
 from dynamo.features.s3.hooks import SiteHooks
+from dynamo.features.s3.keepalive_responses import answer_in_time
 from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operation_names import OF_COPIES
 from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
-from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.validation.parameters import check_parameters

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from dynamo.features.access.rights import stored_rights
+from dynamo.features.access.permissions import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.encryption import check_customer_key, encryption_headers, refuse_on_reads

@@ -12,20 +12,20 @@ from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
 from dynamo.features.s3.access.acls import change_bucket_acl, documents_of_new_bucket
 from dynamo.features.s3.access.users import user_parts
 from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.commands.client_settings import REGION
 from dynamo.features.s3.errors import S3Error, invalid_argument, not_implemented
 from dynamo.features.s3.listing import decode_token, encode_token
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.verbs.client_settings import REGION
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.rest.parameters import read_attempt
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 _NAME = re.compile(
     r"(?=.{3,63}\Z)(?!xn--|sthree-)(?!([0-9]+\.){3}[0-9]+\Z)(?!.*(-s3alias|--[a-z]+-s3|\.mrap)\Z)"

@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
-from dynamo.features.access.rights import RequestAccess, access_of
+from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error, invalid_argument
 from dynamo.http.browser_guard import name_before
 from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query

@@ -7,7 +7,7 @@ from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from dynamo.errors import AccessDenied, NoSuchFile
-from dynamo.features.access.rights import stored_rights
+from dynamo.features.access.permissions import stored_rights
 from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
@@ -15,7 +15,7 @@ from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
 from dynamo.features.s3.digests import ObjectBody, SentDigests
 from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.mutable_metadata import read_notes
 from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
@@ -34,7 +34,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate, quote_tags
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 _SOURCE = b"x-amz-copy-source"
 _CONDITIONS = {

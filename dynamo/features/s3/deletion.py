@@ -29,7 +29,7 @@ from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.client_left import require_recent_read
+from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import Condition, with_guard

@@ -55,7 +55,7 @@ class EventHooks(Protocol):
 
 
 class SiteHooks(Protocol):
-    """Web sites. Implemented by `dynamo.features.website.visits.Sites`."""
+    """Web sites. Implemented by `dynamo.features.website.server.Sites`."""
 
     def is_visit(self, request: Request) -> bool:
         """Return True if a request is for a page of a site, and no operation of S3."""

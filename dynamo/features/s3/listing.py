@@ -22,7 +22,7 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.kernel.model.formats.parts import etag_of
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 KEYS_MAX = 1000
 

@@ -17,7 +17,7 @@ from dynamo.features.s3.encryption import (
     refuse_on_reads,
 )
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.mutable_metadata import read_notes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_headers
 from dynamo.features.s3.storage_classes import (

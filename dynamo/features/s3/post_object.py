@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode, urlsplit
 
-from dynamo.features.access.rights import access_of
+from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.post_policy import FormPolicy, decode_policy
 from dynamo.features.access.rules.signature_v2 import sign_old
 from dynamo.features.access.rules.signature_v4 import read_scope, sign, signing_key

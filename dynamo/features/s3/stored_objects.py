@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchFile, Replaced
-from dynamo.features.access.rights import stored_rights
+from dynamo.features.access.permissions import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store

@@ -31,7 +31,7 @@ from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 operations = Operations()
 

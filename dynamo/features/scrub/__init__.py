@@ -6,5 +6,5 @@ list has no limit, a scrub continues after a member restarts, and it ends with t
 messages  the request for a slice, and its result
 service   verifies a slice of this member's disk
 api       the routes below `/v1/scrub`
-verb      the subcommand
+command   the subcommand
 """

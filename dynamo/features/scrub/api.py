@@ -10,9 +10,9 @@ import msgspec
 
 from dynamo.errors import BadRequest, NoSuchBucket, NoSuchMember, NotReady, PeerFault, Refused
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES

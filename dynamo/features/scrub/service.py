@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, Corrupt, MissingChunks, NotReady, StorageFault
-from dynamo.features.codes.service import Codes
+from dynamo.features.erasure_coding.service import Codes
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.redundancy.holdings import FILE_TABLES, ReferencedFile, read_page

@@ -7,5 +7,5 @@ request that began before it. Requests that have ended come through the server's
     messages   a traced request, and the question to a member
     tracer     the requests of one process
     api        `GET /v1/trace`
-    verb       `dynamo trace`
+    command    `dynamo trace`
 """

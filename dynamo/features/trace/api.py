@@ -11,9 +11,9 @@ import msgspec
 from dynamo.errors import BadRequest
 from dynamo.features.audit.api import FILE_AND_KEY, read_file
 from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members

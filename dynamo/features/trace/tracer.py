@@ -15,7 +15,7 @@ from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.runtime.timeline import CLIENT
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 SLOW_S = 0.25
 SLOW_MAX = 100

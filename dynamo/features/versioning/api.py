@@ -14,9 +14,9 @@ from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import written_ms
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
@@ -25,7 +25,7 @@ from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 Versioning = Literal["off", "on", "paused"]
 

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, NoSuchFile, NotReady
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
-from dynamo.kernel.coordinator.client_left import SOON_S, never_leaves, require_recent_read
+from dynamo.kernel.coordinator.client_disconnects import SOON_S, never_leaves, require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.documents import Document, Documents, join_documents
-from dynamo.kernel.model.formats.notes import least_stamp
+from dynamo.kernel.model.formats.merge_attributes import least_stamp
 from dynamo.kernel.model.formats.versions import NULL, record_key
 from dynamo.kernel.model.record import Record, Version
 

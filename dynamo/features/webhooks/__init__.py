@@ -11,5 +11,5 @@ They are a `TargetKind` of `dynamo.features.deliveries`.
     s3_operations             `?notification`, and the `EventHooks` of S3
     webhooks_api              `/v1/webhooks`, for the admin
     rules_api                 the rules of a bucket below `/v1`
-    verb                      `dynamo webhook`
+    command                   `dynamo webhook`
 """

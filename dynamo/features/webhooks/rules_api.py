@@ -11,7 +11,7 @@ import msgspec
 
 from dynamo.errors import SettingsFull
 from dynamo.features.feed.rules.changes import Feed
-from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.notification import (
     RULES_MAX,
@@ -20,9 +20,9 @@ from dynamo.features.webhooks.rules.notification import (
     WebhookStart,
 )
 from dynamo.features.webhooks.webhooks_api import WEBHOOK_NAME, bad_webhook
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

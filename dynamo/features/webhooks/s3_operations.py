@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 import attrs
 
 from dynamo.features.feed.rules.changes import Feed
-from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import invalid_argument

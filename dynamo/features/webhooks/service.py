@@ -21,7 +21,7 @@ from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
-from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, Ticket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification

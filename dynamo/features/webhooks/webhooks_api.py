@@ -15,9 +15,9 @@ from dynamo.errors import BadRequest, NoSuchBucket, NotOffered
 from dynamo.features.deliveries.rules.names import name_target
 from dynamo.features.webhooks.registry import AllowedWebhook, WebhookRegistry
 from dynamo.http.certificates import read_authorities
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_bucket, decode_path

@@ -2,6 +2,6 @@
 
 rules           the stored form of a site, and where it sends a visitor
 hosts           tells a visit from a request of an S3 client
-visits          answers a visit
+server          answers a visit
 s3_operations   `?website`
 """

@@ -10,13 +10,13 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, Overloaded
-from dynamo.features.access.rights import access_of
+from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.signature_v4 import make_link
 from dynamo.features.zips.service import Zipper, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment

@@ -12,7 +12,7 @@ from contextlib import aclosing
 from twisted.internet.task import deferLater
 
 from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
-from dynamo.features.access.rights import access_of, stored_rights
+from dynamo.features.access.permissions import access_of, stored_rights
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.zips.rules.paths import ZipPaths, safe_name
 from dynamo.features.zips.rules.records import ZipEntry, end_of_directory

@@ -25,12 +25,12 @@ from dynamo.kernel.repair.anti_entropy import AntiEntropy
 from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
 from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
+from dynamo.kernel.repair.compaction import Packing
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.index_retention import IndexRetention
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.repair.packing import Packing
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.repair.scrub import Scrubber

@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.memory import MemoryParts
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import IDENTITY_MAX
-from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.membership.membership import Membership

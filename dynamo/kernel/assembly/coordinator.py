@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.replica import ReplicaParts
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator

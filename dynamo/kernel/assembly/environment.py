@@ -13,10 +13,10 @@ from dynamo.kernel.journal import Journal
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.disk.disk import OpenDisk
+from dynamo.runtime.cpu_times import ProcessorTimes
 from dynamo.runtime.folder import Folder, MemoryFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
-from dynamo.runtime.processor_times import ProcessorTimes
 from dynamo.runtime.worker_threads import Run, run_here
 
 

@@ -13,10 +13,10 @@ from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.coordinator import build_coordinator
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.redundancy.comparison import ReplicaComparison
 from dynamo.kernel.redundancy.service import Redundancy

@@ -17,8 +17,8 @@ from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.memory import MemoryParts
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig

@@ -10,9 +10,9 @@ from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.replica import ReplicaParts
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.peers.member_tls import takes_plain
 from dynamo.kernel.settings import Settings

@@ -6,13 +6,13 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.replica.chunk_keeper import ChunkKeeper
-from dynamo.kernel.replica.earlier_writes import EarlierWrites
+from dynamo.kernel.replica.chunk_leases import ChunkKeeper
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
 from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.write_barrier import EarlierWrites
 from dynamo.kernel.ring.recovery import ExchangeHistory
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.dot_reservations import DotReserver

@@ -93,7 +93,7 @@ DOUBLINGS_BELOW, DOUBLINGS_ABOVE = 6, 8
 
 
 class Streams(Protocol):
-    """The large bodies of clients: `dynamo.kernel.replica.chunk_keeper.ChunkKeeper`."""
+    """The large bodies of clients: `dynamo.kernel.replica.chunk_leases.ChunkKeeper`."""
 
     def is_streaming(self) -> bool:
         """Return True if a client uploads or downloads chunks of this node."""

@@ -14,7 +14,7 @@ from dynamo.kernel.interfaces import ClusterView
 class MovedState(Protocol):
     """State that a member keeps beside the records of its partitions, and that moves with them.
 
-    Implemented by `dynamo.features.conditions.take_over.ProposalTakeOver`.
+    Implemented by `dynamo.features.conditional_writes.take_over.ProposalTakeOver`.
     """
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:

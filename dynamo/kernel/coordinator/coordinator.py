@@ -2,7 +2,7 @@
 
 Any node coordinates any request. It finds the bucket, works out n, r and w, brings the body to the
 replicas (`FileContents`), and writes or reads the record by a quorum (`Replicas`). Features take
-part only through `dynamo.kernel.coordinator.seams`.
+part only through `dynamo.kernel.coordinator.extension_points`.
 """
 
 from __future__ import annotations
@@ -17,9 +17,15 @@ from dynamo.errors import FileExists, NoSuchFile
 from dynamo.kernel.coordinator.bodies.contents import FileContents
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
-from dynamo.kernel.coordinator.client_left import never_leaves, to_the_end
+from dynamo.kernel.coordinator.client_disconnects import never_leaves, to_the_end
+from dynamo.kernel.coordinator.extension_points import (
+    ConditionalOrder,
+    ConditionalWrites,
+    CoordinatorSeams,
+    Files,
+    offered,
+)
 from dynamo.kernel.coordinator.listing import PageQuery
-from dynamo.kernel.coordinator.plain_files import PlainFiles
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -29,13 +35,7 @@ from dynamo.kernel.coordinator.requests import (
     Upload,
     WriteResult,
 )
-from dynamo.kernel.coordinator.seams import (
-    ConditionalOrder,
-    ConditionalWrites,
-    CoordinatorSeams,
-    Files,
-    offered,
-)
+from dynamo.kernel.coordinator.unversioned_files import PlainFiles
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from dynamo.errors import QuorumNotMet, Replaced
-from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_leaves
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.hosts import spoken_member

@@ -25,14 +25,14 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
-from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
+from dynamo.kernel.coordinator.local_writes import DiskStalls, OwnWrite, OwnWrites
 from dynamo.kernel.coordinator.older_members import OlderMembers
-from dynamo.kernel.coordinator.own_writes import DiskStalls, OwnWrite, OwnWrites
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
-from dynamo.kernel.coordinator.stamps import StampInquiry
+from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
 from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts

@@ -49,8 +49,8 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.membership.local_health import REFRESH_S, OwnHealth
 from dynamo.kernel.membership.member_notices import MemberEvent, MemberNotices, log_notice
-from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import Readiness

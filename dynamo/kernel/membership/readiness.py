@@ -6,7 +6,7 @@
 - A new data directory gets an actor that no member has seen under the node's name. So the node
   waits for the answers of all live members first.
 - A node that knows that it has missed a change of buckets or keys serves no client until it has
-  caught up (`dynamo.kernel.membership.own_health`).
+  caught up (`dynamo.kernel.membership.local_health`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.own_health import OwnHealth
+from dynamo.kernel.membership.local_health import OwnHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
 from dynamo.log import make_logger

@@ -1,4 +1,5 @@
-"""The condition of a write, such as `If-Match`. `dynamo.features.conditions` decides on it."""
+"""The condition of a write, such as `If-Match`. `dynamo.features.conditional_writes` decides on
+it."""
 
 from __future__ import annotations
 

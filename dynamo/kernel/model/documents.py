@@ -18,7 +18,7 @@ class Document(msgspec.Struct, frozen=True, array_like=True):
     name: str
     stamp: int
     """Hybrid clock reading of the last change, 0 if it was made with the thing it belongs to. Some
-    changes have a higher one (`dynamo.kernel.model.formats.notes.least_stamp`)."""
+    changes have a higher one (`dynamo.kernel.model.formats.merge_attributes.least_stamp`)."""
 
     text: str
     """The content, "" if the document was deleted."""

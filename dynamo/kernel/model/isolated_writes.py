@@ -34,7 +34,7 @@ NOTE = "isolated"
 
 CLOCKS_MS = 2000
 """Milliseconds by which the clocks of two members may differ
-(`dynamo.kernel.membership.agreed_clock`). If two stamps are closer, nobody knows which of them is
+(`dynamo.kernel.membership.cluster_clock`). If two stamps are closer, nobody knows which of them is
 the later one."""
 
 

@@ -23,7 +23,7 @@ version with the highest stamp. A delete becomes a version too, because it has t
 with other writes.
 
 A conditional write takes the *place* directly behind the version that it replaces, and so comes
-before all plain writes with higher stamps (`dynamo.features.conditions.rules.proposals`).
+before all plain writes with higher stamps (`dynamo.features.conditional_writes.rules.proposals`).
 
 Clients may change the *notes* of a stored version, such as its tags, while others replace the
 version. Such a change is a write with a dot of its own, but with the stamp of the version that it
@@ -46,8 +46,8 @@ from typing import Any
 import msgspec
 
 from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.formats.merge_attributes import LOCKS, REMOVED, SETTLED
 from dynamo.kernel.model.formats.metadata import AUTHOR_META
-from dynamo.kernel.model.formats.notes import LOCKS, REMOVED, SETTLED
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 Context = Mapping[str, int]
@@ -83,8 +83,8 @@ of such a write gets a certain answer even if the file is a lease that is renewe
 
 REFUSAL_BYTES = 10
 """Length of the id of a request whose condition did not hold
-(`dynamo.features.conditions.rules.proposals`), and of the other *marks* in `Record.replaced` that
-stand for no write: those of replaced twins."""
+(`dynamo.features.conditional_writes.rules.proposals`), and of the other *marks* in
+`Record.replaced` that stand for no write: those of replaced twins."""
 
 
 Position = tuple[int, str, int]

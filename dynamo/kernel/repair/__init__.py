@@ -9,6 +9,6 @@ table_checks                      verifies the rows of the tables without record
 corruption_repair    mending      fetches what is damaged from other nodes
 index_maintenance    census       builds the Merkle trees, and writes the key index
 chunk_sweep          sweep        deletes the chunks of unfinished uploads after a start
-packing              packing      puts the rows of records closer together
+compaction           packing      puts the rows of records closer together
 index_retention      retention    keeps the index of the store in memory
 """

@@ -65,7 +65,8 @@ log = make_logger()
 
 
 class ChunkRebuilder(Protocol):
-    """The seam for chunks that can be computed: `dynamo.features.codes.moving.FragmentMoving`."""
+    """The seam for chunks that can be computed:
+    `dynamo.features.erasure_coding.rebalance.FragmentMoving`."""
 
     def chunk_lost(self, digest: bytes) -> None:
         """Learn that this node needs a chunk that no other node has sent. This may be repeated."""

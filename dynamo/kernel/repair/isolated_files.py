@@ -15,7 +15,7 @@ import attrs
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
@@ -35,7 +35,7 @@ log = make_logger()
 
 
 class FragmentSource(Protocol):
-    """The seam for the contents of coded files: `dynamo.features.codes.reading.Readers`."""
+    """The seam for the contents of coded files: `dynamo.features.erasure_coding.reader.Readers`."""
 
     def source_of(self, record_id: RecordId) -> Fetch:
         """Return a function that gets the chunks of a record from its copies and fragments."""

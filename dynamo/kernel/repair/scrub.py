@@ -38,7 +38,7 @@ from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, ScrubPosition
-from dynamo.kernel.storage.row_outlines import needs_outline
+from dynamo.kernel.storage.row_summaries import needs_outline
 from dynamo.log import make_logger
 
 ROWS_MAX = 128

@@ -26,7 +26,7 @@ import attrs
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
@@ -51,7 +51,7 @@ log = make_logger()
 class TombstoneKeeper(Protocol):
     """A feature that needs some tombstones for longer than the kernel does.
 
-    Implemented by `dynamo.features.feed.trimming.LogTrimming` and
+    Implemented by `dynamo.features.feed.retention.LogTrimming` and
     `dynamo.features.mirrors.tombstones.CopiedDeletes`.
     """
 

@@ -14,8 +14,8 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
-from dynamo.kernel.replica.earlier_writes import EarlierWrites
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.write_barrier import EarlierWrites
 from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.bucket_table import BucketTable

@@ -2,7 +2,7 @@
 
 disk/         bytes: an ordered store (LMDB), chunk files, and group commit
 row_codec     the formats of rows, with their checksums
-row_outlines  how a record is read without its long lists of chunks
+row_summaries  how a record is read without its long lists of chunks
 facts         single values in table `meta`
 bucket_table  the states of all buckets
 records/      versioned records and hints, with their indexes and counts; seams for features

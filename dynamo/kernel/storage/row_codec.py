@@ -24,7 +24,7 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState
-from dynamo.kernel.storage import row_outlines
+from dynamo.kernel.storage import row_summaries
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 
 FORMAT = b"\x01"
@@ -173,7 +173,7 @@ class RecordCodec(RowCodec[Record]):
     - a hexadecimal `etag` is empty. The bytes that it stands for are at the beginning of `body`,
       after one byte with their number. For any other ETag this number is 0.
 
-    A row with a long list of chunks ends with an outline (`dynamo.kernel.storage.row_outlines`).
+    A row with a long list of chunks ends with an outline (`dynamo.kernel.storage.row_summaries`).
     """
 
     def __init__(self, table: str) -> None:
@@ -186,8 +186,8 @@ class RecordCodec(RowCodec[Record]):
             packed = tuple([_pack(version, first) for version in value.versions])
             stored = Record(value.context, packed, value.replaced)
         said = _encode(stored)
-        if len(said) >= row_outlines.ROW_BYTES_MIN and row_outlines.needs_outline(value):
-            said = row_outlines.add_outline(row, said, value)
+        if len(said) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_outline(value):
+            said = row_summaries.add_outline(row, said, value)
         return self._seal.seal(row, said, form)
 
     def encode_to_send(self, row: bytes, value: Record) -> bytes:
@@ -196,15 +196,15 @@ class RecordCodec(RowCodec[Record]):
 
     def decode_brief(self, row: bytes, data: bytes) -> Record:
         """Return the record in the outline of a row. If there is none, decode the whole row."""
-        if len(data) >= row_outlines.ROW_BYTES_MIN and (outline := self.outline(row, data)):
+        if len(data) >= row_summaries.ROW_BYTES_MIN and (outline := self.outline(row, data)):
             return outline.record
         return self.decode(row, data)
 
-    def outline(self, row: bytes, data: bytes) -> row_outlines.Outline | None:
+    def outline(self, row: bytes, data: bytes) -> row_summaries.Outline | None:
         """Return the outline of a row, if it has an intact one. The rest is not verified."""
-        if len(data) < row_outlines.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
+        if len(data) < row_summaries.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
             return None
-        return row_outlines.find_outline(row, memoryview(data)[SEAL_BYTES:])
+        return row_summaries.find_outline(row, memoryview(data)[SEAL_BYTES:])
 
     def decode(self, row: bytes, data: bytes) -> Record:
         record = RowCodec.decode(self, row, data)  # `super` would add a tenth to the time.

@@ -27,7 +27,7 @@ class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
     """It is equal for nodes on the same file system of the same machine. Empty if not known."""
 
     bytes_per_day: int | None = None
-    """The pace at which the disk fills (`dynamo.ops.room.rules`). None if not known."""
+    """The pace at which the disk fills (`dynamo.ops.capacity.rules`). None if not known."""
 
     inodes: int = 0
     inodes_free: int = 0

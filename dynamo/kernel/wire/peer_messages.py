@@ -405,7 +405,7 @@ class ChunksDiscard(PeerRequest[ChunksReply], frozen=True, tag=10):
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
-    """Name of the upload (`dynamo.kernel.storage.records.chunk_uses`)."""
+    """Name of the upload (`dynamo.kernel.storage.records.chunk_pins`)."""
 
 
 class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):

@@ -16,10 +16,10 @@ from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import PROBE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.ops.capacity.store import usable_bytes
 from dynamo.ops.cluster.host_status import host_status
-from dynamo.ops.room.store import usable_bytes
 from dynamo.rest.parameters import Moment
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 
 class ProcessJson(msgspec.Struct):

@@ -10,9 +10,9 @@ from msgspec import UNSET, UnsetType
 
 from dynamo.config import Config
 from dynamo.errors import DynamoError
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
@@ -44,11 +44,11 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
 )
 from dynamo.ops.cluster.ring_api import change_json
-from dynamo.ops.greeting import warnings
 from dynamo.ops.problems.self_check import SelfCheck
-from dynamo.rest.client_rights import rights_of
+from dynamo.ops.startup_log import warnings
+from dynamo.rest.permissions import rights_of
 from dynamo.runtime.outcomes import all_results
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
 

@@ -16,11 +16,11 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NoSuchMember, Overloaded, Refused
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
@@ -39,7 +39,7 @@ from dynamo.kernel.ring.layout.change_plan import (
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.code_forecasts import CodeForecasts, Forecast, FragmentMoves
+from dynamo.ops.erasure_coding_forecasts import CodeForecasts, Forecast, FragmentMoves
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_count, read_query
 from dynamo.runtime.worker_threads import Run

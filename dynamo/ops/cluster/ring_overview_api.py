@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of

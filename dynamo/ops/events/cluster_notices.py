@@ -15,11 +15,11 @@ from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import host_statuses
+from dynamo.ops.events.deduplication import Repeats
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.events_api import NoticeJson
-from dynamo.ops.events.repeats import Repeats
 from dynamo.ops.events.ring_notices import RingNotices
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 
 class ClusterNotices:

@@ -8,9 +8,9 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.events.event_log import KEPT, EventLog
 from dynamo.ops.events.event_streams import HEADERS, EventStreams

@@ -7,13 +7,13 @@ from typing import Protocol
 import attrs
 import msgspec
 
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remedy, Severity
 from dynamo.rest.parameters import Moment
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 PARAMETERS: Named = {"scope": about(str, "`node` to ask no other node about redundancy.")}
 

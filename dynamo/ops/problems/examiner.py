@@ -22,6 +22,8 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import HANGS_S
 from dynamo.log import write_error
+from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
+from dynamo.ops.capacity.store import RoomStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -31,8 +33,6 @@ from dynamo.ops.problems.rules.snapshot import (
     Partitions,
     Snapshot,
 )
-from dynamo.ops.room.rules import DAY_S, seconds_until_full
-from dynamo.ops.room.store import RoomStore, usable_bytes
 from dynamo.ops.speed.watch import SpeedWatch
 
 LOOK_S = 5.0

@@ -21,6 +21,7 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
 from dynamo.ops.background_api import adopt_pauses
+from dynamo.ops.capacity.watch import RoomWatch
 from dynamo.ops.problems.examiner import LOOK_S, Examiner
 from dynamo.ops.problems.notices import problem_began, problem_ended
 from dynamo.ops.problems.rules.cluster_rules import find_problems
@@ -32,7 +33,6 @@ from dynamo.ops.problems.rules.snapshot import (
 )
 from dynamo.ops.processes import HostProcesses
 from dynamo.ops.redundancy.watch import RedundancyWatch
-from dynamo.ops.room.watch import RoomWatch
 from dynamo.runtime import stalls
 from dynamo.runtime.stalls import timed
 from dynamo.text.phrases import spoken_names

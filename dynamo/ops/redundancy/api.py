@@ -7,9 +7,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.redundancy.rules.survey import State
 from dynamo.ops.redundancy.rules import is_settled, list_reasons

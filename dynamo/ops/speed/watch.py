@@ -16,7 +16,7 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.speed_rules import SLOW_ANSWER_S
 from dynamo.ops.speed.rules import LATE_S, UNLIKE_SYNC_S, Beat, StallMeter, is_sync_slow
-from dynamo.runtime.processor_times import ProcessorTimes
+from dynamo.runtime.cpu_times import ProcessorTimes
 
 BEAT_S = (0.15, 0.35)
 """The range of the seconds between two beats. A fixed time could keep in step with the pauses."""

@@ -6,16 +6,16 @@ import attrs
 import msgspec
 
 from dynamo.errors import BucketExists, NoSuchBucket, Replaced, TooManyBuckets
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.forms.fields import Success, answer, bucket_in, either_form, read_form
 from dynamo.rest.parameters import RETRY, BucketName, read_attempt
+from dynamo.rest.permissions import rights_of
 
 
 class _BucketForm(msgspec.Struct):

@@ -5,14 +5,13 @@ from __future__ import annotations
 import attrs
 
 from dynamo.errors import NoSuchFile
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.contexts import partial_context_token
 from dynamo.rest.forms.fields import refuse_query
 from dynamo.rest.object_response import (
@@ -27,6 +26,7 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
+from dynamo.rest.permissions import rights_of
 from dynamo.rest.siblings import (
     MIXED,
     SIBLING_COUNT,

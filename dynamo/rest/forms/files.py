@@ -10,9 +10,9 @@ import attrs
 import msgspec
 
 from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, Replaced, TooManyVersions
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer
 from dynamo.http.request import AuditNote, Request
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -20,7 +20,6 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Context
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.contexts import context_token, read_context
 from dynamo.rest.forms.fields import (
     MULTIPART,
@@ -34,6 +33,7 @@ from dynamo.rest.forms.fields import (
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
+from dynamo.rest.permissions import rights_of
 from dynamo.rest.siblings import LinkedSibling, link_siblings
 
 _OPTIONS = RequestOptions()

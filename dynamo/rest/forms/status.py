@@ -6,9 +6,9 @@ from typing import Literal
 
 import attrs
 
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import by_host, host_of
 from dynamo.kernel.interfaces import ClusterView

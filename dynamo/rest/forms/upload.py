@@ -19,7 +19,6 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.digests import check_digests
 from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
 from dynamo.rest.forms.multipart import (
@@ -31,6 +30,7 @@ from dynamo.rest.forms.multipart import (
     read_fields,
 )
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
+from dynamo.rest.permissions import rights_of
 from dynamo.rest.write_headers import FORM, META_PREFIX, read_stored, refuse_unheeded
 from dynamo.runtime.byte_source import ByteSource
 

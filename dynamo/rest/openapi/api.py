@@ -11,9 +11,9 @@ from blake3 import blake3
 from klein import Klein
 from twisted.internet.defer import DeferredLock
 
-from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Returned, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.openapi.document import MoreErrors, Security, build_document

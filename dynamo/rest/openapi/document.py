@@ -14,7 +14,8 @@ from werkzeug.routing import Rule
 
 from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
-from dynamo.http.description import (
+from dynamo.http.errors import JSON, PROBLEM, FailureJson, ProblemDocument, is_under_v1
+from dynamo.http.route_description import (
     Body,
     Named,
     Returned,
@@ -23,7 +24,6 @@ from dynamo.http.description import (
     about,
     description_of,
 )
-from dynamo.http.errors import JSON, PROBLEM, FailureJson, ProblemDocument, is_under_v1
 from dynamo.rest.object_response import UNTYPED
 from dynamo.rest.openapi.schemas import Schemas, for_clients
 from dynamo.rest.parameters import BucketName, FileName

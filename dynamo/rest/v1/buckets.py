@@ -10,9 +10,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -20,12 +20,12 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import COORDINATOR, Headers, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
+from dynamo.rest.permissions import rights_of
 from dynamo.rest.write_headers import refuse_body
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SIZE
 
 _PURGE: Named = {"purge": about(bool, "Free the data at once, so that it cannot be restored.")}

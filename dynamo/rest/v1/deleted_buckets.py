@@ -8,9 +8,9 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.deleted_buckets import NoSuchDeletedBucket
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -18,7 +18,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
 from dynamo.rest.write_headers import refuse_body
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 _ID: Named = {"id": about(int, "Selects one of several deleted buckets with this name.", ge=1)}
 

@@ -8,15 +8,14 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchFile, NoSuchVersion, PreconditionFailed, Replaced, TooManyVersions
-from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, answer_error, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, Returned, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
-from dynamo.rest.client_rights import rights_of
 from dynamo.rest.conditional_requests import read_condition
 from dynamo.rest.contexts import context_token, read_context
 from dynamo.rest.object_response import (
@@ -42,6 +41,7 @@ from dynamo.rest.parameters import (
     read_options,
     read_query,
 )
+from dynamo.rest.permissions import rights_of
 from dynamo.rest.siblings import (
     MIXED,
     SIBLING_COUNT,

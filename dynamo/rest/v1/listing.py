@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import attrs
 import msgspec
 
-from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ListEntry
@@ -23,7 +23,7 @@ from dynamo.rest.parameters import (
     read_options,
     read_query,
 )
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 LIST_LIMIT_MAX = 1000
 

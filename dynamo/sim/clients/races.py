@@ -1,8 +1,9 @@
 """Draws races: several clients write and read one file at the same moment, most with a condition.
 
-Races take place in buckets whose answers must be linearizable (`dynamo.sim.oracle.exact`). A round
-of a conditional write lasts a few milliseconds, so a fault at a random time would hardly ever meet
-one. Races therefore begin just before the faults of the run, and some bring a fault of their own.
+Races take place in buckets whose answers must be linearizable
+(`dynamo.sim.oracle.conditional_writes`). A round of a conditional write lasts a few milliseconds,
+so a fault at a random time would hardly ever meet one. Races therefore begin just before the faults
+of the run, and some bring a fault of their own.
 """
 
 from __future__ import annotations

@@ -21,8 +21,8 @@ from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
 from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
+from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import Processes
-from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.memory_tables import StoreView

@@ -21,9 +21,9 @@ from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
 from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChanges
 from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
+from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
 from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
-from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.plan import LASTING_S, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
 
 STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
 """Kinds that are not drawn here, because they need matching requests of clients. The module
-`dynamo.sim.faults.sleeps` draws both."""
+`dynamo.sim.faults.pauses` draws both."""
 
 SECONDS_MIN, SECONDS_MAX = 0.05, 60.0
 """The shortest and the longest duration of a fault."""

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.sim.faults.disks import Disks
+from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import Processes
-from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.plan import Plan, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from dynamo.kernel.hosts import member_name
 from dynamo.kernel.storage.state.layout_store import OUT_ROW
 from dynamo.sim.faults.host_disks import FOR_GOOD
 from dynamo.sim.faults.network import FIREWALLS
+from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:

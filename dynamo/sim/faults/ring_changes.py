@@ -19,8 +19,8 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.faults.disks import Disks
+from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import RESTART_S, Processes
-from dynamo.sim.faults.watched import Watched
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
 

@@ -1,4 +1,4 @@
-"""Runs seeds of `dynamo.sim.mirrors.bad_days`. The exit status is 1 if any fails."""
+"""Runs seeds of `dynamo.sim.mirrors.scenario`. The exit status is 1 if any fails."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 
 from dynamo.sim import node_logs
-from dynamo.sim.mirrors.bad_days import BadDays
+from dynamo.sim.mirrors.scenario import BadDays
 from dynamo.sim.mirrors.sites import BrokenPromise
 
 

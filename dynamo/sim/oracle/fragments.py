@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import attrs
 
-from dynamo.features.codes.rules.setting import setting_of
+from dynamo.features.erasure_coding.rules.scheme import setting_of
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.fragments import Fragment, content_id

@@ -18,9 +18,9 @@ from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.availability import AvailabilityChecks
 from dynamo.sim.oracle.buckets import BucketChecks
-from dynamo.sim.oracle.codes import CodeChecks
+from dynamo.sim.oracle.conditional_writes import ExactChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.oracle.exact import ExactChecks
+from dynamo.sim.oracle.erasure_coding import CodeChecks
 from dynamo.sim.oracle.feeds import FeedChecks
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.liveness import NodeViews

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.sim.clients.codes import CHUNK_BYTES
+from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World

@@ -26,7 +26,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
-from dynamo.rest.client_rights import rights_of
+from dynamo.rest.permissions import rights_of
 from tests.support.http import Client
 from tests.support.routes import find_apis
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from dynamo.http.description import describe
 from dynamo.http.errors import Answer
 from dynamo.http.gate import WithoutOperators
 from dynamo.http.request import Request
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes, site
 from tests.features.access.test_access import Node
 from tests.support.http import Client

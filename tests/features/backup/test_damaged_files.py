@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.features.backup.writing import RestoreTarget
+from dynamo.features.backup.ingest import RestoreTarget
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from tests.features.backup.conftest import Operator
-from tests.features.codes.cluster import content
-from tests.features.codes.test_s3 import wait_until_coded
+from tests.features.erasure_coding.cluster import content
+from tests.features.erasure_coding.test_s3 import wait_until_coded
 from tests.support.cluster import API_PORT, Body
 from tests.support.s3 import ADMIN, BUCKET, MIB, S3Cluster, customer_key
 from tests.support.varied_store import VariedStore

@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.rules import states
-from dynamo.features.backup.verbs import make, saving
-from dynamo.features.backup.verbs.folder import open_to_read, open_to_write
+from dynamo.features.backup.engine import bucket_backup, create
+from dynamo.features.backup.engine.repository import open_to_read, open_to_write
+from dynamo.features.backup.rules import snapshots
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, MIB, WITH_KEYS, S3Cluster
@@ -24,9 +24,9 @@ KINDS = ("versions", "latest", "siblings")
 
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch):
-    monkeypatch.setattr(states, "PAGE_VERSIONS", 8)
-    monkeypatch.setattr(states, "INDEX_PAGES", 2)
-    monkeypatch.setattr(make, "FEED_VERSIONS", 1)
+    monkeypatch.setattr(snapshots, "PAGE_VERSIONS", 8)
+    monkeypatch.setattr(snapshots, "INDEX_PAGES", 2)
+    monkeypatch.setattr(create, "FEED_VERSIONS", 1)
 
 
 def fill(site, count=20):
@@ -50,7 +50,7 @@ def pass_days(operator: Operator, days: float) -> None:
 
 
 def test_a_later_run_reads_only_what_has_changed(old, new, monkeypatch):
-    monkeypatch.setattr(make, "CHANGES_SHARE", 1.0)
+    monkeypatch.setattr(create, "CHANGES_SHARE", 1.0)
     fill(old.s3)
     old.run("make dir")
     assert "added" not in old.counts("make dir")
@@ -75,7 +75,7 @@ def test_a_later_run_reads_only_what_has_changed(old, new, monkeypatch):
     ],
 )
 def test_the_feed_leaves_nothing_for_a_comparison_to_find(seed, kind, monkeypatch):
-    monkeypatch.setattr(make, "CHANGES_SHARE", 100.0)
+    monkeypatch.setattr(create, "CHANGES_SHARE", 100.0)
     rng, old = Random(seed), Operator(Site(None, 1, 3))
     site, path = old.s3, f"/v1/buckets/{BUCKET}"
     site.make_bucket() if kind != "siblings" else site.call("PUT", path, status=201)
@@ -104,7 +104,7 @@ def test_the_feed_leaves_nothing_for_a_comparison_to_find(seed, kind, monkeypatc
 
 
 def test_all_files_are_compared_while_a_node_is_away_and_from_time_to_time(monkeypatch):
-    monkeypatch.setattr(make, "COMPARE_MS", 3500)
+    monkeypatch.setattr(create, "COMPARE_MS", 3500)
     old = Operator(Site(None, 1, 3))
     old.s3.make_bucket()
     fill(old.s3)
@@ -113,7 +113,7 @@ def test_all_files_are_compared_while_a_node_is_away_and_from_time_to_time(monke
     assert not old.asked["listing"]
     old.run("make dir")
     assert old.asked["listing"]
-    monkeypatch.setattr(make, "COMPARE_MS", 10**6)
+    monkeypatch.setattr(create, "COMPARE_MS", 10**6)
     old.s3.cluster.nodes["n13"].kill()
     old.run("make dir")
     assert old.asked["listing"]
@@ -123,7 +123,7 @@ def test_all_files_are_compared_while_a_node_is_away_and_from_time_to_time(monke
 
 
 def test_an_interrupted_run_leaves_no_state_and_the_next_goes_on(old, new, monkeypatch):
-    monkeypatch.setattr(saving, "THREADS", 1)
+    monkeypatch.setattr(bucket_backup, "THREADS", 1)
     fill(old.s3)
 
     def interrupt(route, body):
@@ -316,7 +316,7 @@ def test_mistakes_change_nothing(old, monkeypatch):
     assert "Is its disk mounted?" in old.run("make mnt/backup", 3).stderr
     Path("mnt").mkdir()
     Path("fstab").write_text(f"# disks\nUUID=1 {Path('mnt').resolve()} ext4 noauto 0 2\n")
-    monkeypatch.setattr("dynamo.features.backup.verbs.folder.FSTAB", Path("fstab"))
+    monkeypatch.setattr("dynamo.features.backup.engine.repository.FSTAB", Path("fstab"))
     assert "is not mounted" in old.run("make mnt/backup", 3).stderr
     assert "has other files" in old.run("make .", 2).stderr
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open barley")

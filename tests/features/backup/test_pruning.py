@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.verbs import folder
+from dynamo.features.backup.engine import repository
 from tests.features.backup.test_make import LARGE, pass_days, pieces
 from tests.support.s3 import BUCKET
 
@@ -25,14 +25,14 @@ def run_daily(operator, days: int, options: str = "") -> None:
 
 
 def limit_disk(monkeypatch, capacity: int) -> None:
-    write = folder.replace_file
+    write = repository.replace_file
 
     def write_if_it_fits(path, data, **options):
         if sum(file.stat().st_size for file in pieces()) + len(data) > capacity:
             raise OSError(errno.ENOSPC, "No space left on device")
         write(path, data, **options)
 
-    monkeypatch.setattr(folder, "replace_file", write_if_it_fits)
+    monkeypatch.setattr(repository, "replace_file", write_if_it_fits)
 
 
 def test_an_unconfirmed_shorter_retention_is_neither_applied_nor_remembered(old):
@@ -136,7 +136,7 @@ def test_the_next_run_finishes_an_interrupted_prune(old, monkeypatch):
         old.s3.put("dump", LARGE[day:])
         run_daily(old, 1)
     with monkeypatch.context() as patch:
-        patch.setattr(folder.BackupFolder, "delete_piece", interrupt)
+        patch.setattr(repository.BackupFolder, "delete_piece", interrupt)
         old.run("prune dir --keep 1h --yes", 1)
     old.run("check dir")
     assert old.counts("make dir")["freed"] > len(LARGE)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.features.backup.engine.repository import open_to_write
 from dynamo.features.backup.rules.cipher import COST
 from dynamo.features.backup.status_line import describe_last_backup
-from dynamo.features.backup.verbs.folder import open_to_write
 from tests.features.backup.conftest import Operator
 from tests.features.backup.test_make import LARGE, pass_days, pieces
 from tests.support.cluster import API_PORT

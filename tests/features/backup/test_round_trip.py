@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.rules import states
+from dynamo.features.backup.rules import snapshots
 from tests.features.backup.conftest import Operator
 from tests.support.receiver import URL, Receiver, notification, rule
 from tests.support.s3 import ADMIN, BUCKET, MIB, customer_key
@@ -23,8 +23,8 @@ def with_keys(secret: str, token: str = ADMIN) -> dict[str, object]:
 
 @pytest.mark.slow
 def test_a_new_cluster_gives_each_old_key_the_same_answers(monkeypatch):
-    monkeypatch.setattr(states, "PAGE_VERSIONS", 8)
-    monkeypatch.setattr(states, "INDEX_PAGES", 2)
+    monkeypatch.setattr(snapshots, "PAGE_VERSIONS", 8)
+    monkeypatch.setattr(snapshots, "INDEX_PAGES", 2)
     old = Operator(Site(None, 1, 2, **with_keys("Old+1")))
     store = VariedStore(old.send, ADMIN)
     store.fill()
@@ -111,7 +111,7 @@ def test_a_coded_file_is_saved_while_a_holder_is_dead_and_comes_back_as_copies(n
 
 
 def test_a_very_large_file_goes_on_with_the_segment_that_is_missing(old, new, monkeypatch):
-    for module in ("writing", "verbs.sending"):
+    for module in ("ingest", "engine.bucket_restore"):
         monkeypatch.setattr(f"dynamo.features.backup.{module}.SEGMENT_BYTES", MIB)
     content = Random(1).randbytes(2 * MIB + 5)
     upload = old.s3.begin("large", x_amz_server_side_encryption="AES256")

@@ -12,7 +12,7 @@ from dynamo.errors import MissingChunks, Refused
 from dynamo.features.disks.salvage import BATCH, SalvageProgress, SalvageRequest
 from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from tests.features.codes.cluster import BODY, CodedCluster, content
+from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
 from tests.kernel.replica.test_verified_chunks import spoil
 from tests.support.cluster_node import TestNode
 

@@ -17,9 +17,9 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.config.restart_request import is_restart_requested
 from dynamo.errors import BadRequest, Refused
 from dynamo.features.disks import folders
+from dynamo.features.disks.command import describe_plan
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
-from dynamo.features.disks.verb import describe_plan
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.ring.layout.layout import Layout

@@ -8,7 +8,7 @@ import pytest
 from dynamo.config.schema import KEEP_S
 from dynamo.errors import BadRequest, NotOffered, NotReady
 from dynamo.features.feed.messages import FeedLook, FeedRead
-from dynamo.features.feed.reading import LOOKED_MAX, SETTLE_S
+from dynamo.features.feed.reader import LOOKED_MAX, SETTLE_S
 from dynamo.features.feed.rules.changes import PositionExpired
 from dynamo.features.feed.rules.position import Scope, decode_position
 from dynamo.features.feed.storage import logs

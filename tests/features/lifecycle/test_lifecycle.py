@@ -24,7 +24,7 @@ from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.notes import LEGAL_HOLD
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
 from dynamo.kernel.model.formats.versions import NULL, record_key
 from tests.support.cluster import Body, TestCluster

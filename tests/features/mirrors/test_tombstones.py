@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dynamo.config.schema import KEEP_S
-from dynamo.features.feed.rules.listening import REPLICATION
+from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.offers import COPIED
 from dynamo.features.mirrors.tombstones import CopiedDeletes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

@@ -11,7 +11,7 @@ import pytest
 from dynamo.config import Config
 from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
-from dynamo.features.multicore.other_parts import OTHER_PARTS, write_note
+from dynamo.features.multicore.directory_marker import OTHER_PARTS, write_note
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.node import open_data_directory

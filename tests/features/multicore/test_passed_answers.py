@@ -14,9 +14,9 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
-from dynamo.features.multicore.passing import link as links
-from dynamo.features.multicore.passing.client_socket import PATIENCE_S
-from dynamo.features.multicore.passing.receiver import PassedChannel
+from dynamo.features.multicore.forwarding import connection as links
+from dynamo.features.multicore.forwarding.client_socket import PATIENCE_S
+from dynamo.features.multicore.forwarding.receiver import PassedChannel
 from dynamo.runtime.memory_budget import MemoryBudget
 
 PIECES = [Random(number).randbytes(50_000) for number in range(12)]

@@ -15,7 +15,7 @@ from dynamo.features.object_lock.rules import (
 )
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
-from dynamo.kernel.model.formats.notes import RETENTION
+from dynamo.kernel.model.formats.merge_attributes import RETENTION
 from dynamo.kernel.model.formats.versions import LOCK, can_lock
 from dynamo.kernel.model.record import Version
 

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from dynamo.features.restore import contents, service
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, S3Cluster
 

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from dynamo.features.conditions import writer
+from dynamo.features.conditional_writes import writer
 from dynamo.kernel.model import record
 from tests.support.cluster import API_PORT
 from tests.support.s3 import MIB, S3Cluster, request_of

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dynamo.kernel.storage import row_outlines
+from dynamo.kernel.storage import row_summaries
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 from tests.support.s3 import MIB, S3Cluster
 
@@ -18,8 +18,8 @@ FIRST, LAST = (random.Random(size).randbytes(size) for size in (5 * MIB + 77, 70
 def test_an_encrypted_object_in_uneven_parts_is_read_and_copied(
     monkeypatch: pytest.MonkeyPatch, keeps_versions: bool
 ) -> None:
-    monkeypatch.setattr(row_outlines, "PAGE_CHUNKS", 2)
-    monkeypatch.setattr(row_outlines, "ROW_BYTES_MIN", 64)
+    monkeypatch.setattr(row_summaries, "PAGE_CHUNKS", 2)
+    monkeypatch.setattr(row_summaries, "ROW_BYTES_MIN", 64)
     s3, whole, asked = S3Cluster(), FIRST + LAST, []
     s3.make_bucket("long")
     if keeps_versions:

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.error_answers import answer_error
-from dynamo.features.s3.slow_answers import BEAT_S, answer_in_time
+from dynamo.features.s3.error_responses import answer_error
+from dynamo.features.s3.keepalive_responses import BEAT_S, answer_in_time
 from dynamo.features.s3.xml import xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request

@@ -12,7 +12,7 @@ from dynamo.features.scrub import service
 from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.sim.shell import BUCKET
 from tests.cli.conftest import _own_environment  # noqa: F401
-from tests.features.codes.cluster import CHUNK, content
+from tests.features.erasure_coding.cluster import CHUNK, content
 from tests.support.scripted_node import run_command
 from tests.support.served_cluster import ServedCluster
 

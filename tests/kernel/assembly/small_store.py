@@ -6,8 +6,8 @@ from pathlib import Path
 
 from dynamo.http.browser_guard import guard_clients
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.extension_points import Seams
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.settings import (
     Address,
     AdvertiseConfig,

@@ -11,7 +11,7 @@ from dynamo.kernel.background.admission import BESIDE_STREAMS
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.rebalance.partition_pull import GRANT_RENEWED_S
-from dynamo.kernel.replica.chunk_keeper import UPLOADING_S
+from dynamo.kernel.replica.chunk_leases import UPLOADING_S
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from tests.kernel.rebalance.test_ownership_transfer import count

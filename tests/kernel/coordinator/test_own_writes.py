@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.coordinator.own_writes import DiskStalls, OwnWrite, OwnWrites
+from dynamo.kernel.coordinator.local_writes import DiskStalls, OwnWrite, OwnWrites
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs

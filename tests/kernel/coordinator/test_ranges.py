@@ -19,7 +19,7 @@ from dynamo.kernel.model.record import make_draft
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
+from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 from tests.support.cluster import GossipCluster, TestCluster
 

@@ -8,8 +8,8 @@ import pytest
 
 from dynamo.errors import AccessDenied, NotOffered
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.extension_points import CoordinatorSeams
 from dynamo.kernel.coordinator.requests import STRICT, Upload
-from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING

@@ -11,7 +11,7 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkUses
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
 

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.coordinator.stamps import StampInquiry
+from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.conditions.rules.proposals import propose_refusal, propose_version
+from dynamo.features.conditional_writes.rules.proposals import propose_refusal, propose_version
 from dynamo.kernel.model.documents import Document
-from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
+from dynamo.kernel.model.formats.merge_attributes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.documents import Document, make_documents, text_of
-from dynamo.kernel.model.formats.notes import LOCKS
+from dynamo.kernel.model.formats.merge_attributes import LOCKS
 from dynamo.kernel.model.record import EMPTY, Record, Version, make_draft
 from dynamo.kernel.storage.row_codec import Codec
 

@@ -13,7 +13,7 @@ from twisted.web.client import ResponseDone
 from twisted.web.http_headers import Headers
 
 from dynamo.errors import PeerBroke
-from dynamo.kernel.membership.agreed_clock import find_correction
+from dynamo.kernel.membership.cluster_clock import find_correction
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.wire.request_signing import FRESH_S, HEADER, TIME, Signer
 from tests.support.messages import dial

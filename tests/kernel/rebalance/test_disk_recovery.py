@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import NotReady, QuorumNotMet
-from dynamo.features.conditions.messages import TakeOver
+from dynamo.features.conditional_writes.messages import TakeOver
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import Record

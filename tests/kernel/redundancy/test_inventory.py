@@ -9,7 +9,7 @@ import pytest
 from dynamo.errors import StorageFault
 from dynamo.kernel.redundancy import holdings
 from dynamo.ops.redundancy.rules import find_problems
-from tests.features.codes.cluster import BODY, CodedCluster, content
+from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
 from tests.support.surveys import survey, take_inventory
 
 

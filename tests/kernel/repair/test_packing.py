@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.repair.packing import Packing
+from dynamo.kernel.repair.compaction import Packing
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_store import RecordStore
 from tests.support.disk import BUCKET_ID, build_records, now, record

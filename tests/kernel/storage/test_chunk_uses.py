@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.storage.records.chunk_uses import SILENT_LOOKS, ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import SILENT_LOOKS, ChunkUses
 
 DIGESTS = [b"a", b"b", b"c", b"d"]
 SOME = st.lists(st.sampled_from(DIGESTS), max_size=5)

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
-from dynamo.kernel.storage.disk import disk, landmarks
+from dynamo.kernel.storage.disk import disk, path_checks
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.health import REMEMBERED_S, DiskHealth
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
@@ -94,7 +94,7 @@ def test_no_chunk_is_stored_while_the_disk_for_chunks_is_not_mounted(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "stat", mounted)
-        folders = landmarks.Folders(str(tmp_path / "chunks"), ("tmp",))
+        folders = path_checks.Folders(str(tmp_path / "chunks"), ("tmp",))
         folders.check()
     with pytest.raises(StorageFault, match="is gone"):
         folders.check()

@@ -16,7 +16,7 @@ from twisted.logger import LogEvent
 
 from dynamo.errors import MissingChunks, NotReady, StorageFull
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.replica.chunk_keeper import ChunkKeeper
+from dynamo.kernel.replica.chunk_leases import ChunkKeeper
 from dynamo.kernel.storage.disk import lmdb
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction

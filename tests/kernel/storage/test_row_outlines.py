@@ -15,7 +15,7 @@ from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import PACKED_FORMAT, RECORD_ROWS, ROW_FORMAT, SEAL_BYTES
-from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
+from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from tests.support.disk import build_records
 from tests.support.memory_chunks import MemoryChunks
 

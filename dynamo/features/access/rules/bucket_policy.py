@@ -37,7 +37,7 @@ from dynamo.features.access.rules.policy_conditions import (
     read_texts,
 )
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, NOT_OFFERED
-from dynamo.text.text import parse_json
+from dynamo.text.decoding import parse_json
 
 POLICY_BYTES_MAX = 20 * 1024
 

@@ -12,7 +12,7 @@ from dynamo.features.access.rules.entries import key_id_of, right_of
 from dynamo.features.backup.permissions.keys import KeyHistory, open_secret, secret_of
 from dynamo.features.backup.permissions.settings import settings_of
 from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
-from dynamo.features.backup.rules.saved import Catalog
+from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
 from dynamo.kernel.model.formats.entries import (
     KEY_MARK,

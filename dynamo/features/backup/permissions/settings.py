@@ -25,7 +25,7 @@ from dynamo.features.backup.permissions.stored import (
     BucketAccess,
     Settings,
 )
-from dynamo.features.backup.rules.saved import SavedBucket, SavedVersion
+from dynamo.features.backup.rules.manifest import SavedBucket, SavedVersion
 
 DOCUMENTS = (POLICY, ACL, BLOCK, OWNERSHIP)
 

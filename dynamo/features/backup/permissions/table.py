@@ -33,7 +33,7 @@ from dynamo.features.backup.permissions.stored import (
     EntryState,
     Permissions,
 )
-from dynamo.features.backup.rules.saved import with_fields
+from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, require_generation
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_right

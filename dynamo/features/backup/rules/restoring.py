@@ -9,13 +9,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dynamo.features.backup.permissions.settings import with_settings
-from dynamo.features.backup.rules.saved import (
+from dynamo.features.backup.rules.manifest import (
     SavedBucket,
     SavedRecord,
     SavedVersion,
     load_documents,
 )
-from dynamo.features.feed.rules.listening import NOTIFICATION, REPLICATION
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.features.versioning.rules.file_versions import PLACE, null_place
 from dynamo.kernel.model.formats.encryption import ENCRYPTION

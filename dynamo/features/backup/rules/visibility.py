@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
+from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.features.backup.rules.restoring import CurrentFile, current_versions
-from dynamo.features.backup.rules.saved import SavedRecord
 from dynamo.features.lifecycle.rules import decode_rules, expiry_of
 
 Obstacle = Literal["marker", "version", "lifecycle"]

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.features.codes.rules.forecast import CodedFilesForecast
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 

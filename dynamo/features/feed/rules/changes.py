@@ -82,7 +82,7 @@ class ChangePage(msgspec.Struct, frozen=True):
 
 
 class Feed(Protocol):
-    """The feeds of all buckets, as `dynamo.features.feed.reading` implements them."""
+    """The feeds of all buckets, as `dynamo.features.feed.reader` implements them."""
 
     async def read(
         self,

@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from dynamo.features.feed.rules.copies import FileState
 from dynamo.features.feed.rules.entries import NUMBERS_A_MS, LogExcerpt
 from dynamo.features.feed.rules.position import Position, ahead_tag_of, tag_of
+from dynamo.features.feed.rules.replica_states import FileState
 
 
 class MemberNews(msgspec.Struct, frozen=True, array_like=True):
@@ -33,7 +33,7 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     """The member's time, by which it numbers its entries."""
 
     order: int
-    """The highest order that the member has seen (`dynamo.features.feed.rules.orders`)."""
+    """The highest order that the member has seen (`dynamo.features.feed.rules.sequencers`)."""
 
     files: tuple[bytes, ...] = ()
     """The next files of a pass, in order."""

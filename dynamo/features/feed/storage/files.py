@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from dynamo.features.feed.rules.copies import VERSIONS, FileRecords, up_to_first_live
+from dynamo.features.feed.rules.replica_states import VERSIONS, FileRecords, up_to_first_live
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys

@@ -15,7 +15,6 @@ from itertools import islice
 from msgspec.structs import replace
 
 from dynamo.errors import Corrupt
-from dynamo.features.feed.rules.copies import VERSIONS
 from dynamo.features.feed.rules.entries import (
     NUMBERS_A_MS,
     Entry,
@@ -26,6 +25,7 @@ from dynamo.features.feed.rules.entries import (
     weigh_change,
 )
 from dynamo.features.feed.rules.position import Scope
+from dynamo.features.feed.rules.replica_states import VERSIONS
 from dynamo.features.feed.storage.files import newest_versions
 from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest
-from dynamo.features.feed.rules.listening import REPLICATION
+from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.last_copies import Deletes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 

@@ -12,7 +12,7 @@ from dynamo.features.access.rules.signature_v4 import CLOCK_S
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.kernel.model.documents import Document, join_documents
-from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION, least_stamp
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION, least_stamp
 from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_id, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS

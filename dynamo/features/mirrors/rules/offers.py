@@ -17,8 +17,8 @@ import msgspec
 
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.documents import Document, Documents, join_documents, text_of
+from dynamo.kernel.model.formats.merge_attributes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.metadata import AUTHOR_META
-from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version

@@ -5,7 +5,7 @@ The ACL of an object is stored with each version, unless the bucket's owner alon
 
 from __future__ import annotations
 
-from dynamo.features.access.rights import StoredRights, stored_rights
+from dynamo.features.access.permissions import StoredRights, stored_rights
 from dynamo.features.access.rules.acl import Acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import (
     ACL,

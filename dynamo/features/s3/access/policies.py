@@ -25,7 +25,7 @@ from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.text.text import BadText, decode_text
+from dynamo.text.decoding import BadText, decode_text
 
 _OPTIONS = {
     "BlockPublicAcls": "block_public_acls",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dynamo.features.access.rights import stored_rights
+from dynamo.features.access.permissions import stored_rights
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error

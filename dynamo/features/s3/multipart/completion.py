@@ -28,7 +28,7 @@ from dynamo.features.s3.multipart.pending import (
     no_such_upload,
     store_for_upload,
 )
-from dynamo.features.s3.multipart.rights import require_going_on
+from dynamo.features.s3.multipart.permissions import require_going_on
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, join_chunks, remove_upload
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
@@ -38,7 +38,7 @@ from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
 from dynamo.http.request_body import BufferedBody
-from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import to_the_end
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts

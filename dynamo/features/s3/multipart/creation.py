@@ -10,9 +10,9 @@ from dynamo.features.s3.checksums import DEFAULT, ChecksumType, can_join, read_a
 from dynamo.features.s3.encryption import encryption_headers, read_key
 from dynamo.features.s3.errors import invalid_request
 from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
-from dynamo.features.s3.multipart.rights import require_beginning
+from dynamo.features.s3.multipart.permissions import require_beginning
 from dynamo.features.s3.multipart.stored_parts import find_upload_ids
-from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.mutable_metadata import read_notes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (

@@ -26,7 +26,7 @@ from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.kernel.model.formats.upload_names import split_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.text.moments import timestamp
+from dynamo.text.timestamps import timestamp
 
 _LIST_MAX = 1000
 _NUMBER_MAX = 2**31 - 1

@@ -25,7 +25,7 @@ from dynamo.features.s3.multipart.pending import (
     find_upload,
     store_for_upload,
 )
-from dynamo.features.s3.multipart.rights import require_going_on
+from dynamo.features.s3.multipart.permissions import require_going_on
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts
 from dynamo.features.s3.objects import written_headers
 from dynamo.features.s3.operations import Operations
@@ -33,7 +33,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, StreamedBody
-from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version

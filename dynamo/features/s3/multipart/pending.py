@@ -11,7 +11,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, ChecksumType
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
-from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import to_the_end
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
 from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
 from dynamo.kernel.model.formats.upload_names import MARKERS, marker, part_key, split_marker

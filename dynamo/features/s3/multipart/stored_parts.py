@@ -5,7 +5,7 @@ from __future__ import annotations
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
-from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.client_disconnects import to_the_end
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix, split_marker

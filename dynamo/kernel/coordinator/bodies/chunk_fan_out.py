@@ -68,7 +68,7 @@ class ChunkFanOut(Poll[_Piece, None]):
     """The chunks of an upload on their way to `targets`, of which `needed` must get them all.
 
     The targets keep the chunks until the upload with the name `upload` ends
-    (`dynamo.kernel.storage.records.chunk_uses`). Call `complete` or `discard` in the end.
+    (`dynamo.kernel.storage.records.chunk_pins`). Call `complete` or `discard` in the end.
 
     The methods raise `QuorumNotMet` and `StorageFull`.
     """

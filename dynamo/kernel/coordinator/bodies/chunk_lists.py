@@ -1,7 +1,7 @@
 """The names of the chunks that a download needs, if its read has left out the list of all.
 
 A read for a download is *brief*: replicas leave out long lists of chunks
-(`dynamo.kernel.storage.row_outlines`). So it costs the same for a file of any size. A client
+(`dynamo.kernel.storage.row_summaries`). So it costs the same for a file of any size. A client
 that reads a file in small ranges needs the same names many times, so `ChunkLists` remembers them.
 """
 
@@ -20,7 +20,7 @@ from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.quorum.poll import Inquiry
-from dynamo.kernel.storage.row_outlines import PAGE_CHUNKS
+from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
 
 NAMES_MAX = 64 * 1024

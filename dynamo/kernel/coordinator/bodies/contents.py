@@ -30,10 +30,10 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
+from dynamo.kernel.coordinator.extension_points import Cipher, CodedFiles, offered
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
-from dynamo.kernel.coordinator.seams import Cipher, CodedFiles, offered
 from dynamo.kernel.coordinator.write_order import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket

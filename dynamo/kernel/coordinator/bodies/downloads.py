@@ -2,7 +2,7 @@
 
 Somebody may replace a file while a client downloads it. So this node tells the file's owners which
 chunks it will read, before the client gets the first byte. They keep the chunks
-(`dynamo.kernel.storage.records.chunk_uses`) until the download ends. `ChunkLease` does this. A
+(`dynamo.kernel.storage.records.chunk_pins`) until the download ends. `ChunkLease` does this. A
 single chunk stays in this node's memory, and the owners hear of it only if others need that memory.
 
 `ChunkSource` gets the chunks from the nodes that have them. If a node is silent, the next one is

@@ -67,7 +67,7 @@ class ReceivedBody(msgspec.Struct, frozen=True):
     draft: Version
     keepers: Sequence[str] = ()
     upload: bytes = b""
-    """The name under which they keep them (`dynamo.kernel.storage.records.chunk_uses`)."""
+    """The name under which they keep them (`dynamo.kernel.storage.records.chunk_pins`)."""
 
 
 @attrs.frozen

@@ -36,7 +36,7 @@ from dynamo.errors import (
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
-from dynamo.kernel.coordinator.client_left import never_leaves, require_client
+from dynamo.kernel.coordinator.client_disconnects import never_leaves, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
-from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_leaves
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, Attempt
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan

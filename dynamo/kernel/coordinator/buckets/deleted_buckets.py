@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.errors import BucketExists, CallersFault, Replaced
 from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp, require_generation
-from dynamo.kernel.coordinator.client_left import never_leaves, require_client
+from dynamo.kernel.coordinator.client_disconnects import never_leaves, require_client
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.events import bucket_purged, bucket_undeleted

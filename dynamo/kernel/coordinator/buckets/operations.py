@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
 from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
-from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.client_disconnects import never_leaves
+from dynamo.kernel.coordinator.extension_points import DeletionCheck
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt
-from dynamo.kernel.coordinator.seams import DeletionCheck
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 

@@ -4,7 +4,7 @@ Every node must merge, count and purge such data alike, whichever features it ru
 are here, and the rules for their use are with the features. None of them may change.
 
     versions      keys and ids of old versions, delete markers, and the documents that ask for them
-    notes         notes of a version that decide a merge, such as locks
+    merge_attributes  notes of a version that decide a merge, such as locks
     proposals     conditional writes that are not decided yet
     fragments     the part of a coded file that one member keeps
     metadata      the kinds of names in the metadata of a version

@@ -1,4 +1,4 @@
-"""The part of a coded file that one member keeps (`dynamo.features.codes`).
+"""The part of a coded file that one member keeps (`dynamo.features.erasure_coding`).
 
 A *stripe* is k chunks of a file in a row, and parity chunks that are computed from them. *Fragment*
 number i is chunk i of each stripe. All of these are ordinary chunks, named by their digests.

@@ -1,6 +1,6 @@
 """A conditional write as the owners of its file store it until it is decided.
 
-`dynamo.features.conditions.rules.proposals` says how proposals are made and decided.
+`dynamo.features.conditional_writes.rules.proposals` says how proposals are made and decided.
 """
 
 from __future__ import annotations

@@ -26,8 +26,8 @@ from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import DirectoryLock, make_private_folder
 from dynamo.kernel.storage.disk.label import ChunkLabel, read_label, read_members
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
+from dynamo.kernel.storage.disk.quarantine import UNCLAIMED, has_entries
 from dynamo.kernel.storage.disk.reserve import HeldRoom
-from dynamo.kernel.storage.disk.set_aside import UNCLAIMED, has_entries
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, REMEMBERED

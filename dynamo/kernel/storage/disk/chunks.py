@@ -40,9 +40,9 @@ from dynamo.kernel.storage.disk.files import (
     remedy,
     write_durably,
 )
-from dynamo.kernel.storage.disk.landmarks import Folders
-from dynamo.kernel.storage.disk.set_aside import UNCLAIMED
-from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.path_checks import Folders
+from dynamo.kernel.storage.disk.quarantine import UNCLAIMED
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
 from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.worker_threads import Run

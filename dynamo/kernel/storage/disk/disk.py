@@ -25,7 +25,7 @@ from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.disk.label import ChunkLabel, Labeller
 from dynamo.kernel.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
 from dynamo.kernel.storage.disk.preloader import Preloader
-from dynamo.kernel.storage.disk.set_aside import find_set_aside
+from dynamo.kernel.storage.disk.quarantine import find_set_aside
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
 from dynamo.kernel.wire.node_info import DiskSpace

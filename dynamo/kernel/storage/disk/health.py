@@ -15,8 +15,8 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.set_aside_data import SetAside
-from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.quarantined_data import SetAside
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Run
 
@@ -57,7 +57,8 @@ class DiskHealth:
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
         self.bytes_per_day: int | None = None
-        """The pace at which the disk fills, if somebody measures it (`dynamo.ops.room.store`)."""
+        """The pace at which the disk fills, if somebody measures it
+        (`dynamo.ops.capacity.store`)."""
         self.set_aside = SetAside()
         self.limit = ""
         """A sentence if the store cannot grow although the disk has room."""

@@ -42,7 +42,6 @@ from dynamo.kernel.storage.disk.files import (
     is_full,
     remedy,
 )
-from dynamo.kernel.storage.disk.landmarks import Landmark
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, fitting_map_bytes, open_environment
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEAD, LmdbPages
 from dynamo.kernel.storage.disk.lmdb_transaction import (
@@ -52,8 +51,9 @@ from dynamo.kernel.storage.disk.lmdb_transaction import (
     LmdbView,
 )
 from dynamo.kernel.storage.disk.loaded_values import LoadedValues, give_back, page_of
+from dynamo.kernel.storage.disk.path_checks import Landmark
 from dynamo.kernel.storage.disk.reserve import HeldRoom
-from dynamo.kernel.storage.disk.sync_times import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 from dynamo.runtime.atomic_file import sync_directory
 

@@ -1,8 +1,8 @@
 """The fragments that this node keeps, in table `fragments`.
 
 A fragment counts its chunks as a record does. That is why these rows are a format of the kernel: a
-node without `dynamo.features.codes` must not free them either. They are in no Merkle tree, quorum,
-listing or feed.
+node without `dynamo.features.erasure_coding` must not free them either. They are in no Merkle tree,
+quorum, listing or feed.
 
 A row key has the bucket id, a hash of the record's key, the id of the content, k and the index.
 """

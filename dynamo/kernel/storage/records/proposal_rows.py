@@ -1,9 +1,9 @@
 """The proposals that this node has accepted, in table `proposals`.
 
-A file has at most one (`dynamo.features.conditions.rules.proposals`). It stays until its decision
-arrives, so the table is nearly empty. The row key is a hash of the bucket id and the file's key.
-The chunks of a proposal are counted like those of a record. That is why these rows are a format of
-the kernel: a node without conditional writes must not free them either.
+A file has at most one (`dynamo.features.conditional_writes.rules.proposals`). It stays until its
+decision arrives, so the table is nearly empty. The row key is a hash of the bucket id and the
+file's key. The chunks of a proposal are counted like those of a record. That is why these rows are
+a format of the kernel: a node without conditional writes must not free them either.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def close_proposal(
     try:
         proposal = read_proposal(txn, bucket_id, key)
     except Corrupt:
-        return  # `dynamo.features.conditions.old_proposals` finds the row.
+        return  # `dynamo.features.conditional_writes.stale_proposals` finds the row.
     if proposal is not None and proposal.ballot <= decided:
         txn.delete(PROPOSALS, row_of(bucket_id, key))
         update_references(txn, effects, proposal.record, EMPTY)

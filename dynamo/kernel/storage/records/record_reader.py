@@ -7,7 +7,7 @@
   disk is fast or the record is in memory. Otherwise another thread loads the record first.
   `_would_wait` alone decides that.
 - A *brief* read may leave out the lists of chunks, if one is long
-  (`dynamo.kernel.storage.row_outlines`). `chunks_of` returns a part of such a list.
+  (`dynamo.kernel.storage.row_summaries`). `chunks_of` returns a part of such a list.
 """
 
 from __future__ import annotations

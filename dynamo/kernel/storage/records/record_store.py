@@ -32,12 +32,12 @@ from dynamo.kernel.storage.records import (
     row_keys,
     unused_chunks,
 )
+from dynamo.kernel.storage.records.chunk_pins import ChunkUses
 from dynamo.kernel.storage.records.chunk_references import (
     has_many_chunks,
     note_chunks,
     require_chunks,
 )
-from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
 from dynamo.kernel.storage.records.hooks import CommitHook

@@ -29,7 +29,7 @@ from dynamo.kernel.storage.row_codec import (
     SCRUB_POSITION,
     ScrubPosition,
 )
-from dynamo.kernel.storage.row_outlines import needs_outline
+from dynamo.kernel.storage.row_summaries import needs_outline
 
 SCRUBBING = b"scrubbing"
 """The row of `meta` with the position of the scrub."""

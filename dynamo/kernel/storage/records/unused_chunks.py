@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references
-from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkUses
 
 DELETED_AT_ONCE = 8
 """Chunks that are deleted between two commits."""

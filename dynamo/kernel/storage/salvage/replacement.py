@@ -21,7 +21,7 @@ from dynamo.kernel.storage.disk.files import bytes_free, is_full, write_durably
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
-from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, REPORT
+from dynamo.kernel.storage.disk.quarantine import DAMAGED, LOST_FILES, REPORT
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from dynamo.ops.capacity.rules import DAY_S, WEEK_S
 from dynamo.ops.problems.rules.snapshot import DiskState, Problem, Remedy, Severity, Snapshot
-from dynamo.ops.room.rules import DAY_S, WEEK_S
 from dynamo.text.phrases import spoken_count, spoken_size
 
 MONTH_S = 30 * DAY_S

@@ -12,7 +12,7 @@ import attrs
 import msgspec
 
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.storage.disk.set_aside_data import SetAside
+from dynamo.kernel.storage.disk.quarantined_data import SetAside
 from dynamo.kernel.wire.speed import SpeedReport
 
 Severity = Literal["note", "warn", "bad"]

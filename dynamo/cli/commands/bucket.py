@@ -1,0 +1,384 @@
+"""The verbs `dynamo bucket make`, `set`, `show`, `rm`, `undelete`, `purge` and `ls`."""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from dynamo.cli import deleted_buckets
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, quoted
+from dynamo.client.option_types import COUNT, RETENTION, SIZE
+from dynamo.client.paths import STORED_PATH
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.terminal import print_table, print_text
+from dynamo.features.erasure_coding import cli_output as codes
+from dynamo.text.phrases import MISSING, moment, number, printable, size, spoken_count
+
+PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
+
+DAY_S = 24 * 60 * 60
+
+DEFAULT = "default"
+"""The word that gives a property the cluster's default again."""
+
+UNSET = (DEFAULT, "no", "none")
+"""The words that take a property away."""
+
+
+def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb an option for each property of a bucket."""
+    for option in (
+        click.option(
+            "--max",
+            "max_bytes",
+            type=SIZE.or_word("none"),
+            metavar="SIZE",
+            help="Refuse more files when all together have this size, such as 100GB. "
+            "`none` removes the limit.",
+        ),
+        click.option(
+            "--public",
+            type=click.Choice(["no", "read", "list"], case_sensitive=False),
+            help="Let everybody read the files, or also list them, without an access key.",
+        ),
+        click.option(
+            "--quorum",
+            type=click.Choice(["sloppy", "strict", DEFAULT], case_sensitive=False),
+            help="If an owner is away, may other nodes take its place?",
+        ),
+        click.option(
+            "--conflicts",
+            type=click.Choice(["siblings", "latest"], case_sensitive=False),
+            help="Of concurrent versions, keep all or only the newest.",
+        ),
+        click.option(
+            "--w",
+            type=COUNT.or_word("quorum", DEFAULT),
+            metavar="COUNT",
+            help="Copies that must be on disk before a write succeeds, or `quorum`, or `default`.",
+        ),
+        click.option(
+            "--r",
+            type=COUNT.or_word("quorum", DEFAULT),
+            metavar="COUNT",
+            help="Copies that must answer a read, or `quorum`, or `default`.",
+        ),
+        click.option(
+            "--n",
+            type=COUNT.or_word(DEFAULT),
+            metavar="COUNT",
+            help="Copies of each file. `default` stands for the cluster's setting.",
+        ),
+    ):
+        verb = option(verb)
+    return verb
+
+
+def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options about old versions."""
+    for option in (
+        click.option(
+            "--keep-old",
+            type=RETENTION.or_word("always"),
+            metavar="TIME",
+            help="Remove old versions so long after they were replaced or deleted, such as 30d. "
+            "`always` keeps them.",
+        ),
+        click.option(
+            "--versioning",
+            type=click.Choice(["on", "off"], case_sensitive=False),
+            help="Keep the old version when a file is replaced or deleted. `off` removes none.",
+        ),
+    ):
+        verb = option(verb)
+    return verb
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Make, change, show, delete, restore and list buckets."""
+
+
+@command.command("make")
+@click.argument("name", type=STORED_PATH)
+@with_properties
+@with_versioning
+@codes.with_code
+@with_cluster
+def make(session: Session, name: str, **properties: Any) -> None:
+    """Make a bucket."""
+    client, path = session.client(), _path(name)
+    # A PUT would change a bucket that exists.
+    if client.ask("GET", path, accept=(404,)).status != 404:
+        raise Failure(
+            f"There is a bucket {printable(name)} already. `dynamo bucket set` changes it."
+        )
+    settings, code = _take_settings(properties), codes.take_code(properties)
+    if settings.get("versioning") == "on":
+        properties["conflicts"] = properties["conflicts"] or "latest"
+    answer = client.ask("PUT", path, body=_given(properties))
+    if settings:
+        client.ask("PUT", f"{path}/settings", body=settings)
+    text = f"Bucket {printable(name)} is there."
+    if code:
+        done = f"{text} It has no code, which `dynamo bucket set` can give it."
+        text = _with_code(text, codes.set_code(client, path, code, done))
+    session.print_or_say(answer, text)
+
+
+@command.command("set")
+@click.argument("name", type=STORED_PATH)
+@with_properties
+@with_versioning
+@codes.with_code
+@with_yes
+@with_cluster
+def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
+    """Change properties of a bucket. Those that are not given stay as they are."""
+    settings, code = _take_settings(properties), codes.take_code(properties)
+    client, path, given = session.client(), _path(name), _given(properties)
+    if not (given or settings or code):
+        raise click.UsageError("Say what to change, such as --n 3.")
+    # Nodes of earlier releases give the default to each property that a request leaves out.
+    now = client.ask("GET", path).json()
+    kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
+    if settings.get("versioning") == "on" and (kept | given)["conflicts"] != "latest":
+        raise Failure(
+            "The bucket keeps both versions if two clients write a file at once. With versioning "
+            "the newest one counts, and of a file that has two now only the newest stays. If you "
+            "agree, add --conflicts latest."
+        )
+    if given.get("conflicts") == "latest" != now["conflicts"]:
+        confirm_or_warn(
+            f"Files in {printable(name)} that have siblings keep only the newest one. Switching "
+            "back does not restore the others.",
+            yes,
+        )
+    if given:
+        answer = client.ask("PUT", path, body=kept | given)
+    if settings:
+        answer = client.ask("PUT", f"{path}/settings", body=settings)
+    text = f"Bucket {printable(name)} is changed."
+    if code:
+        done = "All but the code is changed." if given or settings else ""
+        text = _with_code(text, answer := codes.set_code(client, path, code, done))
+    elif "n" in given:  # Other copies change what a code survives.
+        coded = client.ask("GET", f"{path}/code", accept=(403, 404))
+        if coded.status == 200 and coded.json()["code"] != "off":
+            text = _with_code(text, coded)
+    session.print_or_say(answer, text)
+
+
+def _with_code(text: str, code: NodeAnswer) -> str:
+    return "\n".join([text, *map(printable, codes.code_sentences(code.json()))])
+
+
+@command.command("show")
+@click.argument("name", type=STORED_PATH)
+@with_cluster
+def show(session: Session, name: str) -> None:
+    """Show the properties of a bucket, and what its files take and survive."""
+    client, path = session.client(), _path(name)
+    answer = client.ask("GET", path)
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    bucket, coded = answer.json(), client.ask("GET", f"{path}/code", accept=(404,))
+    code = coded.json() if coded.status == 200 else None
+    rows = [
+        ("files", _about(bucket, number(bucket.get("objects")))),
+        ("size", _about(bucket, size(bucket.get("bytes")))),
+        *((key, str(bucket.get(key) or DEFAULT)) for key in ("n", "r", "w", "conflicts", "quorum")),
+        ("public", bucket.get("public") or "no"),
+        ("max", "none" if bucket.get("max_bytes") is None else size(bucket["max_bytes"])),
+        *(codes.code_facts(code) if code else ()),
+    ]
+    print_table(("BUCKET", bucket["name"]), rows)
+    if code:
+        print_text(" ".join(codes.code_sentences(code)))
+
+
+def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
+    """Take the options about old versions out of `options`, and return them as settings."""
+    versioning, keep_s = options.pop("versioning"), options.pop("keep_old")
+    settings = {} if versioning is None else {"versioning": versioning}
+    if keep_s == "always":
+        settings["old_versions"] = None
+    elif keep_s is not None:
+        if keep_s % DAY_S:
+            raise click.UsageError("--keep-old takes whole days, such as 30d or 4w.")
+        settings["old_versions"] = {"days": keep_s // DAY_S}
+    return settings
+
+
+@command.command("rm")
+@click.argument("name", type=STORED_PATH)
+@click.option("--purge", is_flag=True, help="Free the data at once. This cannot be undone.")
+@with_yes
+@with_cluster
+def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
+    """Delete a bucket and all files in it.
+
+    `dynamo bucket undelete` restores it during the grace period, which is one day by default.
+    """
+    client, path, name = session.client(), _path(name), name.removesuffix("/")
+    earlier = deleted_buckets.ask_deleted(client, name) if purge else []
+    found = client.ask("GET", path, accept=(404,) if purge and earlier else ())
+    if found.status == 404:
+        _purge(session, name, None, yes)
+        return
+    action = "Permanently delete" if purge else "Delete"
+    confirm(f"{action} bucket {printable(name)} and {_contents(found.json())}?", yes)
+    # Older releases always purge, and reject the parameter.
+    if purge and client.ask("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
+        purge = False
+    # It was there a moment ago. So if it is gone now, an earlier try has deleted it.
+    answer = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
+    if answer.status != 404:
+        session.print_or_say(answer, "")
+    kept = deleted_buckets.ask_deleted(client, name) if sys.stderr.isatty() and not purge else []
+    if kept:
+        until = moment(kept[0]["expires"], session.timing.wall())
+        undo = f"dynamo bucket undelete {printable(shlex.quote(name))}"
+        click.echo(f"The data is kept until {until}. `{undo}` restores it.", err=True)
+
+
+_with_id = click.option(
+    "--id",
+    "which",
+    type=COUNT,
+    metavar="ID",
+    help="Select one of several deleted buckets with this name. See `dynamo bucket ls --deleted`.",
+)
+
+
+@command.command("undelete")
+@click.argument("name", type=STORED_PATH)
+@_with_id
+@with_cluster
+def undelete(session: Session, name: str, which: int | None) -> None:
+    """Restore a deleted bucket with its files and settings.
+
+    Without --id, this is the one that was deleted last.
+    """
+    client, path = session.client(), _path(name, deleted_buckets.PATH)
+    once = {"Idempotency-Key": secrets.token_hex(16)}
+    answer = client.ask("POST", f"{path}/undelete", _id_query(which), headers=once, accept=(409,))
+    if answer.status == 409:
+        problem = answer.json()
+        advice = (
+            " Delete it first with `dynamo bucket rm`. Then find the earlier one with "
+            "`dynamo bucket ls --deleted`, and pass its --id."
+        )
+        raise Failure(printable(problem["detail"]) + advice * (problem["code"] == "bucket_exists"))
+    session.print_or_say(answer, f"Bucket {printable(name)} is restored.")
+    if not session.as_json and (others := deleted_buckets.ask_deleted(client, name.rstrip("/"))):
+        click.echo("Other deleted buckets have the same name:")
+        deleted_buckets.print_deleted(others, session.timing.wall())
+
+
+@command.command("purge")
+@click.argument("name", type=STORED_PATH)
+@_with_id
+@with_yes
+@with_cluster
+def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> None:
+    """Free the data of a deleted bucket now.
+
+    Without --id, all deleted buckets with this name are freed. An existing one is not affected.
+    """
+    _purge(session, name, which, yes)
+
+
+def _purge(session: Session, name: str, which: int | None, yes: bool) -> None:
+    path = _path(name, deleted_buckets.PATH)
+    what = "all deleted buckets" if which is None else f"deleted bucket {which}"
+    confirm(f"Permanently free the data of {what} named {printable(name)}?", yes)
+    session.print_or_say(session.client().ask("POST", f"{path}/purge", _id_query(which)), "")
+
+
+def _id_query(which: int | None) -> dict[str, str]:
+    return {} if which is None else {"id": str(which)}
+
+
+@command.command("ls")
+@click.option("--deleted", is_flag=True, help="List the deleted buckets that can be restored.")
+@with_cluster
+def listed(session: Session, deleted: bool) -> None:
+    """List all buckets."""
+    if not deleted:
+        print_buckets(session)
+        return
+    answer = session.client().ask("GET", deleted_buckets.PATH)
+    if session.as_json or not answer.json()["buckets"]:
+        session.print_or_say(answer, "No deleted buckets are retained.")
+    else:
+        deleted_buckets.print_deleted(answer.json()["buckets"], session.timing.wall())
+
+
+def print_buckets(session: Session) -> None:
+    """Print a table of all buckets."""
+    client = session.client()
+    answer = client.ask("GET", "/v1/buckets")
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    buckets = answer.json()["buckets"]
+    if not buckets:
+        click.echo("There are no buckets. `dynamo bucket make NAME` makes one.", err=True)
+        return
+    is_exact = all(bucket.get("exact", True) for bucket in buckets)
+    coded = {c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"}
+    rows = [
+        (
+            bucket["name"] + "/",
+            _about(bucket, number(bucket.get("objects"))),
+            _about(bucket, size(bucket.get("bytes"))),
+            str(bucket.get("n") or "default"),
+            *[coded.get(bucket["name"], "off")] * bool(coded),
+            bucket["conflicts"],
+            moment(bucket["created"], session.timing.wall()),
+        )
+        for bucket in buckets
+    ]
+    head = ("BUCKET", "FILES", "SIZE", "COPIES", *["CODE"] * bool(coded), "CONFLICTS", "MADE")
+    print_table(head, rows, right="FILES SIZE")
+    if not is_exact:
+        click.echo(
+            "~ about, because a node is away or still counts, or the bucket has many versions"
+        )
+
+
+def _contents(bucket: Any) -> str:
+    """Return what is deleted with a bucket."""
+    count = bucket.get("objects")
+    if count is None:
+        return "all files"
+    files = spoken_count(count, "file")
+    files = f"its {files}" if bucket.get("exact", True) else f"all files (about {count:,})"
+    return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
+
+
+def _about(bucket: Any, text: str) -> str:
+    """Mark a number that is not exact."""
+    return text if text == MISSING or bucket.get("exact", True) else f"~{text}"
+
+
+def _path(name: str, base: str = "/v1/buckets") -> str:
+    name = name.removesuffix("/")
+    if not name or "/" in name:
+        raise click.UsageError(f"{name!r} is not the name of a bucket. It must not have a slash.")
+    return f"{base}/{quoted(name)}"
+
+
+def _given(properties: dict[str, Any]) -> dict[str, Any]:
+    """Return the properties that were given, as the node takes them."""
+    given = {name: value for name, value in properties.items() if value is not None}
+    return {name: None if value in UNSET else value for name, value in given.items()}

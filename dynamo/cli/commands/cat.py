@@ -1,0 +1,25 @@
+"""The subcommand `dynamo cat`."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from dynamo.cli.commands.cp import receive
+from dynamo.cli.copying.local_target import StreamSink
+from dynamo.client.paths import STORED_PATH, read_file_path
+from dynamo.client.session import Session, with_cluster
+
+
+@click.command()
+@click.argument("files", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
+@click.option("--version", metavar="ID", help="The sibling or old version to print.")
+@with_cluster
+def command(session: Session, files: tuple[str, ...], version: str | None) -> None:
+    """Print the contents of files."""
+    client = session.client()
+    for place in [read_file_path(text) for text in files]:
+        sink = StreamSink(sys.stdout.buffer)
+        receive(place, sink, client, version, lambda _: None)
+        sink.finish()

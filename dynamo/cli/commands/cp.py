@@ -1,0 +1,249 @@
+"""The verb `dynamo cp`."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext
+from threading import Lock, Thread
+
+import click
+
+from dynamo.cli.copying.local_target import Sink, StreamSink, TargetFolder
+from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_place
+from dynamo.client.download import Download, FileReplaced
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.paths import ANY_PATH, StoredPath, has_files
+from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.terminal import Bar
+from dynamo.client.threads import work_on
+from dynamo.client.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
+from dynamo.text.phrases import names, printable, size, spoken_count
+
+FILES_AT_ONCE = 4
+FAILURES_MAX = 100
+"""Files that the store may refuse before the rest is not tried any more."""
+
+
+@click.command()
+@click.argument("sources", nargs=-1, required=True, type=ANY_PATH, metavar="SOURCE...")
+@click.argument("target", type=ANY_PATH)
+@click.option("--recursive", "-r", "deep", is_flag=True, help="Also copy folders.")
+@click.option("--version", metavar="ID", help="The sibling or old version to copy.")
+@with_yes
+@with_cluster
+def command(
+    session: Session,
+    sources: tuple[str, ...],
+    target: str,
+    deep: bool,
+    version: str | None,
+    yes: bool,
+) -> None:
+    """Copy files into the store, out of it, or within it.
+
+    \b
+        dynamo cp cat.jpg photos/              into a bucket
+        dynamo cp photos/cat.jpg .             out of it
+        dynamo cp -r ./pictures photos/2026    a folder
+        pg_dump | dynamo cp - backups/db.sql   the standard input
+
+    BUCKET/KEY is a place in the store. Names without a slash, or with ./ or / in front, are on this
+    machine. If TARGET ends in a slash, the copies keep their names in that folder. Otherwise TARGET
+    is the name of the copy. To copy files into an existing folder on this machine, you can leave
+    out the slash. The command asks before it overwrites a file that has siblings.
+    """
+    try:
+        _copy_all(session, sources, target, deep, version, yes)
+    except Failure as failure:
+        if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
+            # The name had no slash at its end, so the plan took it for that of a file.
+            raise folder_refused(sources[0]) from None
+        meant = next((text for text in sources if _looks_stored(text)), None)
+        kind, folder = "file", os.path.dirname(target)
+        if meant is None and failure.code == "no_such_bucket" and _looks_stored(f"{folder}/"):
+            kind, meant = "folder", folder
+        if failure.exit_code != NOT_THERE or meant is None:
+            raise
+        advice = f"The {kind} on this machine is ./{printable(meant)}."
+        raise Failure(f"{failure.message} {advice}", NOT_THERE, failure.code) from None
+
+
+def _copy_all(
+    session: Session,
+    sources: tuple[str, ...],
+    target: str,
+    deep: bool,
+    version: str | None,
+    yes: bool,
+) -> None:
+    client = session.client()
+    plan = CopyPlan(client, [read_place(text) for text in sources], read_place(target), deep=deep)
+    _confirm_siblings(plan, yes)
+    stream = _stream(plan, target)
+    quiet = target == "-" and sys.stdout.isatty()
+    into = TargetFolder(plan.folder) if plan.folder and stream is None else None
+    with into or nullcontext(), Bar(session.timing, in_bytes=True, hidden=quiet) as bar:
+        copy = _Copy(session, plan, bar, into, stream, version)
+        if bar.visible:
+            Thread(target=copy.count_all, daemon=True).start()
+        work_on(plan.items(), copy.begin_thread, 1 if plan.is_single else FILES_AT_ONCE)
+    copy.conclude()
+
+
+def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
+    try:
+        if found := [*map(str, plan.targets_with_siblings())]:
+            confirm_or_warn(f"This overwrites all siblings of {names(found)}.", yes)
+    except Failure as failure:
+        if failure.code != "quorum_not_met":
+            raise
+        confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
+
+
+class _Copy:
+    """A run of the verb. The threads share it."""
+
+    def __init__(
+        self,
+        session: Session,
+        plan: CopyPlan,
+        bar: Bar,
+        folder: TargetFolder | None,
+        stream: Sink | None,
+        version: str | None,
+    ) -> None:
+        self._session, self._plan, self._bar = session, plan, bar
+        self._folder, self._stream, self._version = folder, stream, version
+        self._lock = Lock()
+        self._done = self._failed = self._refused = self._bytes = 0
+
+    def begin_thread(self) -> Callable[[CopyItem], None]:
+        """Return the function that copies one file."""
+        clients = self._session.client(), self._session.client()
+
+        def copy(item: CopyItem) -> None:
+            self._copy(item, *clients)
+
+        return copy
+
+    def count_all(self) -> None:
+        """Find out how much there is to copy, for the progress bar."""
+        try:
+            total = sum(item.size or 0 for item in self._plan.items(self._session.client()))
+        except Failure:
+            return
+        self._bar.show(total=total or None)
+
+    def conclude(self) -> None:
+        """Print what was done. Raise `Failure` if any file failed."""
+        copied = f"{spoken_count(self._done, 'file')}, {size(self._bytes)}"
+        if self._failed:
+            raise Failure(
+                f"{spoken_count(self._failed, 'file')} could not be copied. Copied: {copied}."
+            )
+        if not self._plan.is_single:
+            click.echo(f"Copied: {copied}.", err=True)
+
+    def _copy(self, item: CopyItem, client: NodeClient, second: NodeClient) -> None:
+        copied = 0
+
+        def count(now: int) -> None:
+            nonlocal copied
+            with self._lock:
+                self._bytes += now - copied
+                self._bar.show(printable(str(item.source))[-40:], done=self._bytes)
+            copied = now
+
+        try:
+            if item.fault:
+                raise Failure(item.fault)
+            answer = self._transfer(item, client, second, count)
+        except Failure as failure:
+            if self._plan.is_single or failure.ends_all:
+                raise
+            count(0)
+            with self._lock:
+                self._failed += 1
+                self._refused += not item.fault
+            click.echo(f"{printable(str(item.source))}: {failure.message}", err=True)
+            if self._refused >= FAILURES_MAX:
+                raise Failure(
+                    f"{FAILURES_MAX} files could not be copied. The rest was not tried."
+                ) from None
+            return
+        with self._lock:
+            self._done += 1
+        if answer is not None and self._session.as_json:
+            self._session.print_answer(answer)
+
+    def _transfer(
+        self, item: CopyItem, client: NodeClient, second: NodeClient, count: Count
+    ) -> NodeAnswer | None:
+        source, target = item.source, item.target
+        if isinstance(source, StoredPath):
+            if isinstance(target, StoredPath):
+                return relay(client, second, (source, target), self._version, count)
+            self._download(source, target, client, count)
+            return None
+        assert isinstance(target, StoredPath), "one of the two is in the store"
+        if source == "-":
+            return upload_stream(client, sys.stdin.buffer, target, count)
+        return upload(client, source, target, count)
+
+    def _download(self, source: StoredPath, name: str, client: NodeClient, count: Count) -> None:
+        if self._stream is not None:
+            receive(source, self._stream, client, self._version, count)
+            self._stream.finish()
+            return
+        assert self._folder is not None, "a file needs a folder"
+        draft, complete = self._folder.begin(name), False
+        try:
+            receive(source, draft, client, self._version, count)
+            complete = True
+        finally:
+            self._folder.end(draft, complete=complete)
+
+
+def receive(
+    source: StoredPath, sink: Sink, client: NodeClient, version: str | None, count: Count
+) -> None:
+    """Write a stored file into a sink. Begin anew if the file changes on the way."""
+    for _ in range(RESTARTS_MAX):
+        received = 0
+        try:
+            for block in Download(client, source, version):
+                sink.write(block)
+                received += len(block)
+                count(received)
+            return
+        except FileReplaced:
+            sink.restart()
+    raise Failure("The file is replaced again and again while it is copied.")
+
+
+def _is_stored_folder(session: Session, text: str) -> bool:
+    place = read_place(text)
+    return isinstance(place, StoredPath) and has_files(session.client(), place.as_folder())
+
+
+def _looks_stored(text: str) -> bool:
+    """Return True if a file on this machine is named like one in the store."""
+    return isinstance(read_place(text), StoredPath) and os.path.exists(text)
+
+
+def _stream(plan: CopyPlan, target: str) -> Sink | None:
+    """Return the sink if the target is no regular file, such as the standard output or a pipe."""
+    if target == "-":
+        return StreamSink(sys.stdout.buffer)
+    if not plan.folder or not plan.is_single:
+        return None
+    try:
+        mode = os.stat(target).st_mode
+        special = not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
+        return StreamSink(open(target, "wb")) if special else None
+    except OSError:
+        return None

@@ -1,0 +1,90 @@
+"""The verb `dynamo doctor`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+import click
+
+from dynamo.cli.health import exit_status, find_problems, tells_no_problems
+from dynamo.cli.host_checks import Finding, check_clock, check_configuration
+from dynamo.cli.setup.unit import DEFAULT_CONF
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import STYLES, print_text
+from dynamo.text.phrases import moment, printable
+
+
+@click.command()
+@click.option(
+    "--conf",
+    type=click.Path(exists=True, dir_okay=False),
+    help=f"Also check this configuration of a node, its ports, disk and seeds. {DEFAULT_CONF} is "
+    "checked if it exists.",
+)
+@with_cluster
+def command(session: Session, conf: str | None) -> None:
+    """Say what is wrong, what that means, and what to do.
+
+    It looks at the whole cluster and at this machine. The exit status is that of `dynamo status`.
+    With --json, it prints the problems that one node knows.
+    """
+    client, severities = session.client(), list[Mapping[str, Any]]()
+    if session.as_json:
+        answer = client.ask("GET", "/v1/problems", accept=(404,))
+        if answer.status == 404:
+            node = printable(client.cluster().json()["node"])
+            raise Failure(f"{tells_no_problems(node)} Leave out --json.", NOT_THERE)
+        session.print_answer(answer)
+        click.get_current_context().exit(exit_status(answer.json()["problems"]))
+    findings, status = [], 0
+    try:
+        answer = client.cluster()
+        cluster = answer.json()
+        problems = find_problems(session, client, cluster)
+        there = parsedate_to_datetime(answer.headers["Date"]).timestamp()
+        findings.append(check_clock(cluster["node"], session.timing.wall() - there))
+        for problem in problems:
+            _print_problem(problem, session.timing.wall())
+        if not problems:
+            click.echo(f"The cluster {printable(cluster['cluster'])} is well.")
+        severities += problems
+    except Failure as failure:
+        # Nothing is known about the files, so the exit status only says why.
+        _print_line("bad", failure.message)
+        status = failure.exit_code
+    if conf is None and os.path.exists(DEFAULT_CONF):
+        conf = DEFAULT_CONF
+    if conf is not None:
+        findings += check_configuration(session, conf)
+    if findings:
+        click.echo("\nThis machine:")
+    for finding in findings:
+        _print_finding(finding)
+    severities += [{"severity": finding.severity} for finding in findings]
+    click.get_current_context().exit(max(status, exit_status(severities)))
+
+
+def _print_problem(problem: Mapping[str, Any], now: float) -> None:
+    _print_line(problem["severity"], problem["says"])
+    if problem["means"]:
+        print_text(problem["means"], start="      ")
+    if problem.get("since"):
+        click.echo(f"      Since {moment(problem['since'], now)}.")
+    for remedy in problem["do"]:
+        print_text(remedy["text"], start="      - ")
+        if remedy["command"]:
+            click.echo(f"          {printable(remedy['command'])}")
+
+
+def _print_finding(finding: Finding) -> None:
+    _print_line(finding.severity, finding.says)
+    if finding.advice:
+        print_text(finding.advice, start="      - ")
+
+
+def _print_line(severity: str, says: str) -> None:
+    print_text(says, start=f"{severity:4}  ", colour=STYLES.get(severity))

@@ -1,0 +1,303 @@
+"""The verbs `dynamo ring plan`, `leave`, `remove`, `replace` and `cancel`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from shlex import join
+from typing import Any
+
+import click
+
+from dynamo.cli.health import change_text, processes_of
+from dynamo.client.completion import complete_member
+from dynamo.client.failure import NOT_THERE, WARN, WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import Bar
+from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
+from dynamo.text.phrases import names, printable, size, span, spoken_count
+from dynamo.text.quantities import read_number
+
+Json = Mapping[str, Any]
+
+POLL_S = 0.5
+SEEDS_MAX = 3
+STUCK_POLLS = 20
+"""Polls in a row that must find a member missing before a command stops waiting for the change. So
+a member may restart meanwhile."""
+
+_force = click.option(
+    "--force", is_flag=True, help="Also with fewer nodes than copies, or too little room."
+)
+_member = click.argument("name", shell_complete=complete_member)
+
+
+@click.group()
+def command() -> None:
+    """Plan changes of the ring, take nodes out, and replace them.
+
+    To add a node, start it with the address of any member in `cluster.seeds`.
+    """
+
+
+@command.command("plan")
+@click.option("--join", metavar="NAME", help="A new node.")
+@click.option("--leave", metavar="NAME", help="A node that works.", shell_complete=complete_member)
+@click.option("--remove", metavar="NAME", help="A dead node.", shell_complete=complete_member)
+@click.option("--weight", metavar="[NAME:]WEIGHT", help="The share of data of a node.")
+@click.option("--zone", metavar="[NAME:]ZONE", help="The zone of a node.")
+@with_cluster
+def plan(session: Session, **change: str | None) -> None:
+    """Say what a change would move, and how long it would take. Nothing is changed.
+
+    Give one change. Beside --join, the zone and weight are those of the new node.
+    """
+    given = {name: value for name, value in change.items() if value is not None}
+    if not given:
+        raise click.UsageError("Say which change to plan, such as --join n4.")
+    for option in ("weight", "zone"):
+        if "join" not in given and ":" not in given.get(option, ":"):
+            raise click.UsageError(
+                f"Say which node gets that {option}, as in --{option} n2:{given[option]}. Only "
+                "beside --join is no name needed."
+            )
+    if "weight" in given:
+        name, colon, weight = given["weight"].rpartition(":")
+        try:
+            given["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
+        except ValueError as error:
+            raise click.BadParameter(f"{weight!r} {error}.", param_hint="'--weight'") from None
+    answer = session.client().ask("GET", "/v1/ring/plan", given)
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    kind = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in given)
+    click.echo(_plan_text(kind, given[kind], answer.json()))
+    if answer.json()["why_not"]:
+        click.echo(f"It would be refused now: {_in_words_of_command(answer.json()['why_not'])}")
+
+
+@command.command("leave")
+@_member
+@_force
+@with_yes
+@with_cluster
+def leave(session: Session, name: str, force: bool, yes: bool) -> None:
+    """Take a node out that works. It hands its data over, leaves the ring, and stops."""
+    client = session.client()
+    member = _find(client, name)
+    _confirm_plan(client, "leave", name, force, yes)
+    pinned = session.client_of(member["api"])
+    answer = pinned.ask("POST", "/v1/cluster/leave", body={"force": force}, repeat=False)
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    _follow(session, name, f"`dynamo ring cancel {printable(name)}` stops it.")
+
+
+@command.command("remove")
+@_member
+@_force
+@click.option("--accept-loss", is_flag=True, help="Also if it may have the last copy of files.")
+@with_yes
+@with_cluster
+def remove(session: Session, name: str, force: bool, accept_loss: bool, yes: bool) -> None:
+    """Take a node out that is gone for good. Its copies are made anew on other nodes."""
+    client = session.client()
+    _find(client, name)
+    made = _confirm_plan(client, "remove", name, force, yes, accept_loss=accept_loss)
+    body = {"name": name, "force": force}
+    if accept_loss and "loss" in made:  # Earlier releases refuse the field.
+        body["accept_loss"] = True
+    answer = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    _follow(session, name, "`dynamo wait` shows when it is done.")
+
+
+@command.command("cancel")
+@_member
+@with_cluster
+def cancel(session: Session, name: str) -> None:
+    """Let a node stay that is about to leave."""
+    member = _find(session.client(), name)
+    pinned = session.client_of(member["api"])
+    answer = pinned.ask("POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False)
+    session.print_or_say(answer, f"{printable(name)} stays.")
+
+
+@command.command("replace")
+@_member
+@with_cluster
+def replace(session: Session, name: str) -> None:
+    """Say how to replace a node that is gone for good by an empty one."""
+    client = session.client()
+    answer = client.cluster()
+    member, cluster = _find(client, name), answer.json()
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    if member["liveness"] in ("alive", "suspect"):
+        raise Failure(
+            f"{printable(name)} is up. Stop it first if another machine should take its place."
+        )
+    made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
+    for warning in _warnings(made.json()) if made.status == 200 else ():
+        click.echo(f"{printable(warning)}\n")
+    _print_replacement(name, member, cluster)
+
+
+def _print_replacement(name: str, member: Json, cluster: Json) -> None:
+    seeds = [other["cluster"] for other in cluster["members"] if other["liveness"] == "alive"]
+    quoted = {key: json.dumps(member[key], ensure_ascii=False) for key in ("name", "zone")}
+    ports = {
+        key: member[key].rpartition(":")[2] for key in ("api", "cluster", "s3") if member.get(key)
+    }
+    listen = ", ".join(f'{key}: "ADDRESS:{port}"' for key, port in ports.items())
+    options = join(["--name", member["name"], "--set", f"node.zone={member['zone']}"])
+    more = f"weight: {member['weight']}"
+    if folders := [disk["folder"] for disk in member.get("disks", ()) if disk["folder"]]:
+        options = f"{options} {join(['--set', 'node.disks=' + ','.join(folders)])}"
+        more = f"{more}, disks: {json.dumps(folders, ensure_ascii=False)}"
+    elif (count := len(processes_of(member))) > 1:
+        options, more = f"{options} --set node.processes={count}", f"{more}, processes: {count}"
+    click.echo(
+        f"""\
+An empty node of the same name takes the place of {printable(name)}. It gets its data from the
+others, about {size(member["bytes"])}. Files of which no other node has a copy are lost
+then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
+machine instead.
+
+If you have made the cluster with `dynamo init`, run `dynamo invite` on another node. It prints a
+command for the new machine. Add this to it:
+
+    {options}
+
+Otherwise save this on the new machine as node.yaml:
+
+    node: {{name: {quoted["name"]}, zone: {quoted["zone"]}, {more}}}
+    listen: {{{listen}}}
+    cluster: {{name: {json.dumps(cluster["cluster"])}, seeds: {json.dumps(seeds[:SEEDS_MAX])}}}
+
+Add `secret` and `partitions` to `cluster` if the other nodes have them. `dynamo invite` prints the
+secret on one of them. Then run this on the new machine:
+
+    twistd -n dynamo --conf node.yaml
+
+`dynamo wait` ends when the node has everything."""
+    )
+
+
+def _find(client: NodeClient, name: str) -> Json:
+    """Return the member of this name. Raise `Failure` if there is none."""
+    members: list[Json] = client.cluster().json()["members"]
+    for member in members:
+        if member["name"] == name:
+            return member
+        if any(process["name"] == name for process in processes_of(member)):
+            host = printable(member["name"])
+            raise Failure(
+                f"{printable(name)} is a process of {host}, and only a whole node can be named "
+                f"here. For fewer processes, lower node.processes on {host} and restart it. For "
+                "fewer disks, use `dynamo disk remove`.",
+                WRONG_USE,
+            )
+    known = names([member["name"] for member in members])
+    raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
+
+
+def _confirm_plan(
+    client: NodeClient, kind: str, name: str, force: bool, yes: bool, *, accept_loss: bool = False
+) -> Json:
+    """Print the plan of a change, ask if it is wanted, and return it."""
+    made: Json = client.ask("GET", "/v1/ring/plan", {kind: name}).json()
+    if made["why_not"] and not force:
+        raise Failure(_in_words_of_command(made["why_not"]))
+    click.echo(_plan_text(kind, name, made), err=True)
+    if kind == "leave" and not (force or made.get("fragments_fit", True)):
+        raise Failure("The coded files would not fit. Add a node or a disk first, or use --force.")
+    if made.get("loss") and not accept_loss:
+        raise Failure(
+            f"{printable(name)} was not removed. Try to start it again first. Only if its disks "
+            "are lost for good, use --accept-loss."
+        )
+    confirm(f"{kind.capitalize()} {printable(name)}?", yes)
+    return made
+
+
+def _plan_text(kind: str, name: str, made: Json) -> str:
+    """Return what a plan says, for people."""
+    coded = map(printable, [*made.get("notes", ()), *_warnings(made)])
+    return "\n".join([f"{_moves_text(kind, name, made)} {_copies_text(kind, name, made)}", *coded])
+
+
+def _warnings(made: Json) -> list[str]:
+    loss = [f"The node cannot hand over its data. {made['loss']}"] if made.get("loss") else []
+    return [*made.get("warnings", ()), *loss]
+
+
+def _moves_text(kind: str, name: str, made: Json) -> str:
+    moved, seconds = size(made["bytes"]), span(max(made["seconds"], 1))
+    sources = {move["from"] for move in made["moves"]} - {None}
+    targets = sorted({move["to"] for move in made["moves"]})
+    if made.get("fragment_bytes"):
+        fragments = size(made["fragment_bytes"])
+        return f"{moved} move in about {seconds}, {fragments} of them as fragments."
+    if not targets:
+        return "No data has to move."
+    if kind == "join":
+        nodes = spoken_count(len(sources), "node")
+        return f"{printable(name)} takes {moved} from {nodes} in about {seconds}."
+    if kind in ("leave", "remove"):
+        verb = "takes" if len(targets) == 1 else "take"
+        return f"{names(targets)} {verb} over {moved} in about {seconds}."
+    return f"{moved} move in about {seconds}."
+
+
+def _copies_text(kind: str, name: str, made: Json) -> str:
+    if not made["lowest_copies"]:
+        lost = f" What only {printable(name)} has will be lost." if kind == "remove" else ""
+        return f"Some files have no complete copy on the nodes that are up now.{lost}"
+    copies = spoken_count(made["lowest_copies"], "copy", "copies")
+    if made.get("notes") or made.get("warnings"):
+        return f"Files that are not coded never have fewer than {copies}."
+    return f"Never fewer than {copies}. Clients notice nothing."
+
+
+def _in_words_of_command(why: str) -> str:
+    """Return an explanation of the API with the command's option for `force`."""
+    return printable(why.replace('send {"force": true}', "use --force"))
+
+
+def _follow(session: Session, name: str, advice: str) -> None:
+    """Show how far a change is, until the node `name` is out of the ring.
+
+    Raise `Failure` if the change cannot go on without a member that is missing.
+    """
+    client, most, stuck = session.client(), 0, 0
+    try:
+        with Bar(session.timing) as bar:
+            while True:
+                change = client.cluster().json().get("change")
+                if change is None or name not in change["leaving"]:
+                    break
+                stuck = stuck + 1 if change.get("missing") else 0
+                if stuck >= STUCK_POLLS:
+                    why = "\n".join(map(printable, change["waits_for"]))
+                    raise Failure(
+                        f"{printable(name)} is not out of the ring yet. The change waits, and goes "
+                        f"on by itself when it can.\n{why}",
+                        WARN,
+                    )
+                left = change["partitions_left"]
+                most = max(most, left)
+                bar.show(change_text(change), done=most - left, total=most or None)
+                session.timing.sleep(POLL_S)
+    except KeyboardInterrupt:
+        click.echo(f"The change goes on by itself. {advice}", err=True)
+        raise
+    click.echo(f"{printable(name)} is out of the ring.", err=True)
+    if fragments := unfinished_fragments(ask_codes(client), with_reason=False):
+        click.echo(f"{printable(fragments)} `dynamo wait` ends when that is done.", err=True)

@@ -1,0 +1,166 @@
+"""The verb `dynamo status`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+import click
+
+from dynamo.cli.capacity import room_sentences
+from dynamo.cli.deleted_buckets import ask_deleted, print_deleted
+from dynamo.cli.health import (
+    DISK_STATES,
+    REDUNDANCY_CODES,
+    SLOW_STATES,
+    away_since,
+    belongs,
+    change_text,
+    exit_status,
+    find_problems,
+    processes_of,
+    state_of,
+)
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import STYLES, print_table, print_text
+from dynamo.features.backup.status_line import describe_last_backup
+from dynamo.features.deliveries.status_table import print_deliveries
+from dynamo.features.disks.status_table import list_disks, print_disks
+from dynamo.features.erasure_coding.cli_output import ask_codes, print_codes
+from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
+
+ROWS_MAX = 20
+"""Healthy members that are listed without --all."""
+
+HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "HINTS", "VERSION")
+TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
+
+
+@click.command()
+@click.option("--all", "everybody", is_flag=True, help="List all nodes, mirrors and codes.")
+@click.option("--processes", is_flag=True, help="List all nodes, and below each its processes.")
+@with_cluster
+def command(session: Session, everybody: bool, processes: bool) -> None:
+    """Say if the cluster is well, who is in it, and how much room it has.
+
+    COPIES counts the files of which a node has a copy. HINTS counts the writes that it keeps for
+    nodes that are away. PING is the time in which it answers the node that was asked, SYNC that in
+    which its disk makes a write durable, and P99 that in which it answers 99 of 100 requests.
+
+    Further tables have the buckets that are sent to webhooks or mirrors, and those with a code.
+    The exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read
+    or written, or may be lost.
+    """
+    client = session.client()
+    answer = client.cluster()
+    cluster = answer.json()
+    problems = find_problems(session, client, cluster)
+    if session.as_json:
+        session.print_answer(answer)
+        click.get_current_context().exit(exit_status(problems))
+    members = [member for member in cluster["members"] if belongs(member)]
+    serious = [problem for problem in problems if problem["severity"] in STYLES]
+    worst = serious[0] if serious else None
+    caveats = (printable(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
+    news = next(caveats, "All is well.")
+    if worst is not None:
+        news = click.style(printable(worst["says"]), fg=STYLES[worst["severity"]])
+    click.echo(f"{printable(cluster['cluster'])}: {news}")
+    now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
+    away = {name: now - since for name, since in away_since(problems).items()}
+    slow = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
+    whole = {member["name"] for member in members if not member.get("disks")}
+    failing = (p for p in problems if p["code"] in DISK_STATES and p["about"] in whole)
+    slow |= {p["about"]: DISK_STATES[p["code"]] for p in failing}
+    _print_nodes(members, away, slow, everybody or processes, processes)
+    _print_disks(members, everybody)
+    if cluster.get("change"):
+        print_text(change_text(cluster["change"]))
+    sent = client.ask("GET", "/v1/deliveries", accept=(404,))
+    if sent.status == 200:
+        print_deliveries(sent.json()["deliveries"], now, everything=everybody)
+    print_codes(ask_codes(client), everything=everybody)
+    print_deleted(ask_deleted(client), now, everything=everybody)
+    if "last_backup" in cluster:  # Releases before 0.5 do not record it.
+        print_text(describe_last_backup(cluster["last_backup"]))
+    room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
+    for line in room_sentences(room.json()) if room.status == 200 else ():
+        print_text(line)
+    if worst is not None:
+        _advise(worst)
+    more = len(problems) - (worst is not None)
+    if more:
+        click.echo(
+            f"`dynamo doctor` has {f'{more} more' if worst else spoken_count(more, 'note')}."
+        )
+    click.get_current_context().exit(exit_status(problems))
+
+
+def _print_nodes(
+    members: Sequence[Mapping[str, Any]],
+    away: Mapping[str, float],
+    slow: Mapping[str, str],
+    everybody: bool,
+    in_parts: bool,
+) -> None:
+    """Print the table of nodes. `away` has the seconds for which nodes have been away, and
+    `slow` the states of those that are slow, or whose only disk fails."""
+    states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
+    states |= {name: state for name, state in slow.items() if name not in away}
+    well = [member for member in members if states[member["name"]] == "well"]
+    # The times of a slow node say little without those of the others.
+    hidden = not everybody and (len(well) > ROWS_MAX or (len(well) < len(members) and not slow))
+    has_processes, rows = any("processes" in member for member in members), []
+    times = TIMES if any("round_trip" in member for member in members) else {}
+    for member in members:
+        if not hidden or states[member["name"]] != "well":
+            count = (str(len(processes_of(member))),) * has_processes
+            rows.append(_row(member, states[member["name"]]) + count + _times(member, times))
+        for process in processes_of(member) if in_parts and "processes" in member else ():
+            # The zone and the disk are those of the node.
+            part = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
+            rows.append((*_row(part, state_of(process)), "", *_times(process, times)))
+    if rows:
+        head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
+        print_table(head, rows, right="DISK COPIES HINTS PING SYNC P99 PROCESSES")
+    if hidden and well:
+        verb = "is" if len(well) == 1 else "are"
+        print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
+
+
+def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
+    """Print the table of disks. Of many it has only those that are not well."""
+    disks = list_disks(members)
+    shown = [d for d in disks if everybody or len(disks) <= ROWS_MAX or d[1]["state"] != "well"]
+    print_disks(shown)
+    if hidden := len(disks) - len(shown):
+        print_text(f"{spoken_count(hidden, 'disk is', 'disks are')} well (--all lists all disks)")
+
+
+def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
+    disk = member.get("disk")
+    used = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
+    return (
+        member["name"],
+        member["zone"],
+        state,
+        used,
+        number(member.get("objects")),
+        number(member["hints"]) if member.get("hints") else MISSING,
+        member.get("version") or MISSING,
+    )
+
+
+def _times(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(latency(member.get(field)) for field in columns.values())
+
+
+def _advise(problem: Mapping[str, Any]) -> None:
+    """Print what to do about a problem."""
+    if problem["do"]:
+        click.echo("What to do:")
+    for remedy in problem["do"]:
+        print_text(remedy["text"], start="  ")
+        if remedy["command"]:
+            click.echo(f"    {printable(remedy['command'])}")

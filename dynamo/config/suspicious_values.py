@@ -1,0 +1,122 @@
+"""Values that are valid, but most likely not what their author meant.
+
+A new node refuses them. A node with data has run with them before, and its data may lie under the
+mistyped name. So it starts as it did, and its log warns. Single quotes in the file say that a
+value is meant as it stands.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterator, Mapping
+from operator import attrgetter
+from typing import Any
+
+import yaml
+
+from dynamo.config.environment import SECRETS, given_variables, is_exact
+from dynamo.config.schema import Config, ConfigError
+from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
+from dynamo.config.variables import Template, as_template, expand_text, find_templates
+from dynamo.config.yaml_text import Written
+from dynamo.text.decoding import has_variable
+from dynamo.text.quantities import refuse_ambiguous_minutes
+
+_OF_TEXTS = (
+    (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),
+    (r"^\s|\s$|[\u200b\ufeff]", "has an invisible character; type it again"),
+    (r"^<.*>$", "is a placeholder; write the real value"),
+)
+_OF_NAMES = (
+    (r"^~/", "has a ~, which is not expanded; write the whole path"),
+    (r"[,;]$", "ends with a comma or a semicolon, which becomes part of it; leave it out"),
+    (r"\S#\s", "has a comment, which becomes part of it; put a space before the #"),
+)
+_OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is taken as that word; for none, leave the key out"),)
+_OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
+
+_RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
+"""The durations after which data is deleted."""
+
+
+def find_doubts(
+    config: Config,
+    values: Mapping[Any, Any],
+    keys: Mapping[str, Written],
+    environ: Mapping[str, str],
+) -> Iterator[ConfigError]:
+    """Yield an error for each doubtful value among the `keys` of the file and in `environ`.
+
+    `values` has both, before their variables are replaced.
+    """
+    yield from _doubt_retentions(values, environ)
+    variables = given_variables(environ).items()
+    given = {
+        key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
+        for name, key in variables
+    }
+    given.update(find_templates(values))
+    for key, text in given.items():
+        if key not in config.verbatim and not (is_file(key) and text == "null"):
+            meant = expand_text(key, text, environ) if isinstance(text, Template) else text
+            if problem := _doubt_text(key, meant, _OF_VARIABLES):
+                yield ConfigError(key, problem)
+    for key, written in keys.items():
+        if key not in given and (key in RULES or is_secret(key)):
+            for value in written.values:
+                if problem := _doubt_written(config, key, value):
+                    yield ConfigError(key, problem)
+
+
+def _doubt_retentions(
+    values: Mapping[Any, Any], environ: Mapping[str, str]
+) -> Iterator[ConfigError]:
+    for section, name in _RETENTIONS:
+        key, value = f"{section}.{name}", (values.get(section) or {}).get(name)
+        if isinstance(value, str):
+            text = expand_text(key, value, environ) if isinstance(value, Template) else value
+            try:
+                refuse_ambiguous_minutes(text)
+            except ValueError as error:
+                problem = f"{shown(text)} deletes data after minutes, but {error}"
+                yield ConfigError(key, problem)
+
+
+def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
+    """Return what is doubtful about a value in the file, or ""."""
+    start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
+    if key == "node.data_dir" and kind == "str" and not value.value:
+        return "is empty, which means the folder of this file; name a folder"
+    if kind == "null":
+        rest = (start.buffer or "")[start.pointer : start.pointer + 80]
+        is_lost = is_secret(key) and re.match(r" #[^\s#]|&", rest)
+        return "begins with # or &, so YAML reads no value; put it in quotes" if is_lost else ""
+    if value.style not in (None, '"'):
+        return ""
+    if value.style is None and end.line > start.line:
+        return f"goes on in line {end.line + 1}; write key: value there"
+    if kind == "int" and re.fullmatch(r"0+[1-7][0-7]+", value.value):
+        return f"{value.value} is read as {int(value.value, 8)}; leave out the first 0"
+    is_thousands = re.fullmatch(r"[1-9][0-9]{0,2}\.000", value.value) and key in RULES
+    if is_thousands and isinstance(attrgetter(key)(config), int):
+        return f"{value.value} is read as {value.value[:-4]}; leave out the dot"
+    problem = _doubt_text(key, value.value, ())
+    return problem and f"{problem}. If you mean it, put it in 'single quotes'"
+
+
+def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
+    """Return what is doubtful about the value of a key, or ""."""
+    if not is_text(key):
+        return ""
+    rules = [*more, *_OF_TEXTS]
+    if not is_secret(key):
+        rules += _OF_NAMES
+    if key not in ("node.zone", "cluster.name"):
+        rules += _OF_OPTIONAL
+    told = "the value" if is_secret(key) else shown(text)
+    if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
+        return f"{told} has a letter and its accent apart, unlike the same word when typed; type it"
+    if has_variable(text):
+        return f"{told} {NOT_REPLACED}"
+    return next((f"{told} {advice}" for rule, advice in rules if re.search(rule, text)), "")

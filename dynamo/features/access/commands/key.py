@@ -1,0 +1,331 @@
+"""The subcommands `dynamo key make`, `allow`, `disallow`, `rotate`, `rm` and `ls`."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import Failure
+from dynamo.client.login import read_login, read_piped, store_login
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import DURATION
+from dynamo.client.paths import STORED_PATH, StoredPath, read_path
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.features.access.commands.key_import import import_keys
+from dynamo.features.access.commands.key_lookup import (
+    ALL,
+    Json,
+    describe_grants,
+    fetch_keys,
+    find_key,
+)
+from dynamo.features.access.commands.key_policy import check, policy
+from dynamo.text.keys import join_key
+from dynamo.text.phrases import moment, names, printable, span
+from dynamo.text.timestamps import read_deadline
+
+RIGHTS = {
+    "read": "Read and list the files in this bucket, or only those whose names begin so. "
+    "'*' stands for all buckets, also later ones.",
+    "write": "Store and delete files there.",
+    "owner": "Do everything with this bucket.",
+}
+
+
+def with_rights(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb an option for each right."""
+    for right, text in reversed(RIGHTS.items()):
+        verb = click.option(
+            f"--{right}",
+            multiple=True,
+            type=STORED_PATH,
+            metavar="BUCKET" if right == "owner" else "BUCKET[/PREFIX]",
+            help=text,
+        )(verb)
+    return verb
+
+
+def _read_secret(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
+    if text != "-":
+        return text
+    return click.prompt("Secret", hide_input=True, err=True) if sys.stdin.isatty() else read_piped()
+
+
+with_secret = click.option(
+    "--secret",
+    callback=_read_secret,
+    help="The secret, instead of a random one. With -, it is read from the standard input.",
+)
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Manage access keys and their permissions."""
+
+
+command.add_command(import_keys)
+command.add_command(policy)
+command.add_command(check)
+
+
+def _read_end(text: str, now: float) -> str:
+    """Return the end of a key as in RFC 3339."""
+    try:
+        seconds = read_deadline(text, now, is_local=True) / 1000
+        if seconds <= now:
+            raise ValueError("is past; give a later time, with its year")
+        return datetime.fromtimestamp(seconds, UTC).isoformat()
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}.", param_hint="'--expires'") from None
+
+
+@command.command("make")
+@click.argument("name")
+@with_rights
+@click.option("--create-buckets", is_flag=True, help="The key may make buckets of its own.")
+@click.option("--expires", metavar="TIME", help="Revoke the key after, say, 90d, or on 2027-01-31.")
+@click.option("--email", default="", help="An address by which S3 clients can name the key's user.")
+@click.option("--id", "key_id", help="The id, instead of a random one.")
+@with_secret
+@with_cluster
+def make(
+    session: Session,
+    name: str,
+    create_buckets: bool,
+    expires: str | None,
+    email: str,
+    key_id: str | None,
+    secret: str | None,
+    **rights: tuple[str],
+) -> None:
+    """Make a key and print it. NAME is for people."""
+    end = None if expires is None else _read_end(expires, session.timing.wall())
+    client, wanted = session.client(), list(_read_rights(rights))
+    _check_new(client, name, key_id, [place for place, _ in wanted])
+    body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
+    more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
+    body |= {field: value for field, value in more.items() if value is not None}
+    # A second try could make a second key.
+    made = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
+    word = shlex.quote(made["id"])
+    try:
+        _allow(client, made["id"], wanted)
+    except Failure as failure:
+        advice = f"The key is not usable. `dynamo key rm {word}` removes it."
+        if secret is not None:
+            advice = "The key lacks rights. Run this command again."
+        raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
+    if session.as_json:
+        with suppress(Failure):  # The secret must be shown in any case.
+            made |= find_key(client, made["id"])
+        click.echo(json.dumps(made, ensure_ascii=False))
+    else:
+        _show(made, is_chosen=secret is not None)
+    if not session.login.has_credentials:
+        # The node would have refused to make a key for somebody without the admin token.
+        click.echo(
+            "The cluster also serves clients without a key. If it should not, set `access: keys` "
+            "on all nodes.",
+            err=True,
+        )
+    if not wanted and not create_buckets:
+        click.echo(
+            "It has no rights yet. This lets it store files:  "
+            f"dynamo key allow {word} --write BUCKET",
+            err=True,
+        )
+
+
+def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[StoredPath]) -> None:
+    """Raise `Failure` if a bucket is missing. Warn if another key has this name."""
+    for place in places:
+        if place.bucket != ALL:
+            client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
+    others = [
+        key["id"] for key in fetch_keys(client) if key["name"] == name and key["id"] != key_id
+    ]
+    if name and others:
+        click.echo(
+            f"The name {printable(name)} is also that of {printable(names(others))}, so commands "
+            "need the ids of these keys from now on. To give a key a new secret instead, use "
+            "`dynamo key rotate`.",
+            err=True,
+        )
+
+
+def _show(key: Json, *, is_chosen: bool) -> None:
+    """Print a key. A secret that the user has chosen stays out of logs."""
+    if is_chosen:
+        form = printable(join_key(key["id"], "SECRET"))
+        click.echo(f"The key is ready. `dynamo login` and DYNAMO_KEY take it as {form}.", err=True)
+        return
+    click.echo(join_key(key["id"], key["secret"]))
+    dots = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
+    click.echo(
+        "Store this key now, because it is shown only once. `dynamo login` and DYNAMO_KEY take it "
+        "as it is. For S3, the part before the dot is the access key ID, and the rest is the "
+        f"secret.{dots}",
+        err=True,
+    )
+
+
+@command.command("rotate")
+@click.argument("key")
+@click.option(
+    "--overlap", type=DURATION, metavar="TIME", help="Accept the old secret too for, say, 1h."
+)
+@with_secret
+@with_yes
+@with_cluster
+def rotate(session: Session, key: str, overlap: int | None, secret: str | None, yes: bool) -> None:
+    """Give a key a new secret, and print it. Its id, rights and buckets stay.
+
+    KEY is its name or its id. Without --overlap, the old secret and the links that it has signed
+    are refused at once.
+    """
+    client = session.client()
+    found, when = find_key(client, key), f"after {span(overlap)}" if overlap else "at once"
+    if not overlap:
+        confirm(f"Rotate the key {_name_and_id(found)}? Its old secret is refused {when}.", yes)
+    body = {"secret": secret, "overlap": overlap or 0}
+    # A second try would end the overlap of the secret that clients have.
+    answer = client.ask("POST", f"/v1/keys/{quoted(found['id'])}/rotate", body=body, repeat=False)
+    made, stored = answer.json(), read_login()
+    if session.as_json:
+        session.print_answer(answer)
+    else:
+        _show(made, is_chosen=secret is not None)
+        click.echo(f"The old secret is refused {when}.", err=True)
+    if stored == session.login and stored.key.startswith(join_key(made["id"], "")):
+        store_login(stored._replace(key=join_key(made["id"], made["secret"])))
+        click.echo("Your login has the new secret.", err=True)
+
+
+@command.command("allow")
+@click.argument("key")
+@with_rights
+@with_cluster
+def allow(session: Session, key: str, **rights: tuple[str]) -> None:
+    """Grant permissions to a key. KEY is its name or its id."""
+    wanted = list(_read_rights(rights))
+    if not wanted:
+        raise click.UsageError("Say which right, such as --read photos.")
+    client = session.client()
+    found = find_key(client, key)
+    _allow(client, found["id"], wanted)
+    if found.get("policy"):
+        click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
+
+
+@command.command("disallow")
+@click.argument("key")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@with_cluster
+def disallow(session: Session, key: str, place: str) -> None:
+    """Remove a key's grants in a bucket.
+
+    With a prefix, only those for this prefix. '*' takes away those that cover all buckets.
+    """
+    client, where = session.client(), read_path(place)
+    query = {"prefix": where.key} if where.key else None
+    key_id = find_key(client, key)["id"]
+    client.ask("DELETE", _path_of_rights(client, where.bucket, key_id), query)
+    # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
+    now = find_key(client, key_id)
+    left = [right for right in now["rights"] if right["bucket"] == where.bucket]
+    if rights := ", ".join(describe_grants({**now, "rights": left, "create_buckets": False})):
+        click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
+    if now.get("policy"):
+        click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
+
+
+@command.command("rm")
+@click.argument("key")
+@with_yes
+@with_cluster
+def revoke(session: Session, key: str, yes: bool) -> None:
+    """Revoke a key permanently. KEY is its name or its id."""
+    client = session.client()
+    found = find_key(client, key)
+    confirm(f"Revoke the key {_name_and_id(found)}? Its clients are then refused.", yes)
+    # It was there a moment ago. So if it is gone now, an earlier try has revoked it.
+    answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
+    revoked, text = answer.json(), ""
+    if answer.status == 200:
+        members = revoked.get("known_to", ())
+        verb = "refuses" if len(members) == 1 else "refuse"
+        text = f"{names(members)} {verb} it from now on."
+    if revoked.get("unknown_to"):
+        text += f" {names(revoked['unknown_to'])} cannot be reached, and will learn it later."
+    session.print_or_say(answer, text)
+
+
+@command.command("ls")
+@with_cluster
+def listed(session: Session) -> None:
+    """List all keys and their permissions."""
+    answer = session.client().ask("GET", "/v1/keys")
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    keys = answer.json()["keys"]
+    if not keys:
+        click.echo("There are no keys. `dynamo key make NAME` makes one.", err=True)
+        return
+    now = session.timing.wall()
+    rows = [
+        (
+            key["name"],
+            key["id"],
+            "never" if key["expires"] is None else moment(key["expires"], now),
+            _summarize(key),
+        )
+        for key in keys
+    ]
+    print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
+
+
+def _summarize(key: Json) -> str:
+    if key.get("disabled"):
+        return "disabled"
+    documents = key["policy"]["documents"] if key.get("policy") else ()
+    policies = [f"policy {name}".strip() for name in documents]
+    return ", ".join((*describe_grants(key), *policies)) or "none"
+
+
+def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
+    """Yield the place and the name of each right that the user gave."""
+    for right, places in rights.items():
+        for text in places:
+            place = read_path(text)
+            if right == "owner" and place.key:
+                raise click.UsageError(
+                    f"An owner has the whole bucket. Write --owner {place.bucket}."
+                )
+            yield place, right
+
+
+def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:
+    for place, right in rights:
+        path = _path_of_rights(client, place.bucket, key_id)
+        client.ask("PUT", path, body={"right": right, "prefix": place.key or None})
+
+
+def _path_of_rights(client: NodeClient, bucket: str, key_id: str) -> str:
+    path = f"/v1/buckets/{quoted(bucket)}"
+    if bucket == ALL and client.ask("GET", path, accept=(404,)).status == 404:
+        return f"/v1/keys/{quoted(key_id)}/rights"
+    return f"{path}/keys/{quoted(key_id)}"
+
+
+def _name_and_id(key: Json) -> str:
+    return f"{printable(key['name'])} ({key['id']})" if key["name"] else str(key["id"])

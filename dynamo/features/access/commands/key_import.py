@@ -1,0 +1,167 @@
+"""The subcommand `dynamo key import`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from zipfile import BadZipFile, ZipFile
+
+import click
+
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.features.access.commands.key_lookup import (
+    Json,
+    describe_grants,
+    fetch_keys,
+    warn_if_open,
+)
+from dynamo.features.access.commands.minio_export import (
+    ExportedKey,
+    list_external,
+    list_keys,
+    read_export,
+)
+from dynamo.text.phrases import names, printable, spoken_count
+
+_DIFFERENCES = (
+    "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "
+    "ignored for imported keys, as in MinIO, but take effect for all other keys."
+)
+
+
+@dataclass
+class _Report:
+    """The result for one key. A problem makes the command fail."""
+
+    id: str
+    outcome: str = "failed"
+    warnings: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+
+
+@click.command("import")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False))
+@click.option(
+    "--root-user",
+    metavar="NAME",
+    help="MinIO's root user, whose access keys get all permissions. Not needed if a key here has "
+    "this id and owns all buckets.",
+)
+@click.option(
+    "--keep-missing",
+    is_flag=True,
+    help="Do not disable imported keys that FILE lacks, such as those of another MinIO.",
+)
+@with_yes
+@with_cluster
+def import_keys(
+    session: Session, file: str, root_user: str | None, keep_missing: bool, yes: bool
+) -> None:
+    """Import MinIO's users and access keys with their secrets and policies.
+
+    FILE is from `mc admin cluster iam export`. Whatever cannot be imported is named, and the exit
+    status is 1. A repeated import follows changes in MinIO, but keeps revocations, secrets and
+    policies that were set here.
+    """
+    client = session.client()
+    known = {key["id"]: key for key in fetch_keys(client)}
+    roots = [root_user] if root_user else [name for name, key in known.items() if _is_root(key)]
+    keys, external = _read(file, roots)
+    if not keep_missing:
+        imported = {name for name, key in known.items() if key.get("imported")}
+        missing = sorted(imported - {key.id for key in keys})
+        keys += [ExportedKey(name, disabled="it is no longer in the export") for name in missing]
+    if not session.as_json:
+        print_table(("ID", "POLICIES"), [(key.id, _describe(key)) for key in keys])
+    click.echo(f"Warning: {_DIFFERENCES}", err=True)
+    warn_if_open(client)
+    if keys:
+        confirm(f"Import {spoken_count(len(keys), 'key')}?", yes)
+    unsupported = ["LDAP and OpenID identities are not supported."]
+    reports = [_printed(_Report(name, problems=unsupported)) for name in external]
+    for key in keys:
+        report = _disable(client, key) if key.disabled else _import(client, key, known.get(key.id))
+        reports.append(_printed(report))
+    if session.as_json:
+        click.echo(json.dumps({"keys": [*map(asdict, reports)], "warnings": [_DIFFERENCES]}))
+    outcomes = [report.outcome for report in reports]
+    counts = ", ".join(f"{outcomes.count(each)} {each}" for each in sorted(set(outcomes)))
+    click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
+    if failed := [report.id for report in reports if report.problems]:
+        raise Failure(
+            f"The permissions of {printable(names(failed))} differ from MinIO's. "
+            "`dynamo key policy KEY FILE` sets another policy."
+        )
+
+
+def _read(file: str, roots: list[str]) -> tuple[list[ExportedKey], list[str]]:
+    try:
+        with ZipFile(file) as archive:
+            export = read_export(archive)
+        return list(list_keys(export, roots)), list_external(export)
+    except (OSError, BadZipFile, KeyError, ValueError, TypeError, AttributeError, RecursionError):
+        why = f"{printable(file)} is not a file of `mc admin cluster iam export`."
+        raise Failure(why, WRONG_USE) from None
+
+
+def _is_root(key: Json) -> bool:
+    owns_all = any(each["right"] == "owner" for each in key.get("in_all_buckets", ()))
+    return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
+
+
+def _describe(key: ExportedKey) -> str:
+    if key.disabled:
+        return f"disabled: {key.disabled}"
+    limit = ", limited by a session policy" if key.session_policy else ""
+    return (", ".join(key.policies) or "none") + limit
+
+
+def _printed(report: _Report) -> _Report:
+    for warning in report.warnings:
+        click.echo(printable(f"Warning: {report.id}: {warning}"), err=True)
+    for problem in report.problems:
+        click.echo(printable(f"{report.id}: {problem}"), err=True)
+    return report
+
+
+def _disable(client: NodeClient, key: ExportedKey) -> _Report:
+    path = f"/v1/keys/{quoted(key.id)}/disable"
+    answer = client.ask("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
+    if answer.status == 204:
+        return _Report(key.id, "disabled", [f"Disabled, because {key.disabled}."])
+    if answer.json()["code"] == "no_such_key":
+        return _Report(key.id, "skipped", [f"Not imported, because {key.disabled}."])
+    why = f"Not disabled here, although {key.disabled}. {answer.json()['detail']}"
+    return _Report(key.id, problems=[why])
+
+
+def _import(client: NodeClient, key: ExportedKey, before: Json | None) -> _Report:
+    sent = ("secret", "user", "policies", "session_policy", "expires")
+    body = {name: getattr(key, name) for name in sent}
+    path = f"/v1/keys/{quoted(key.id)}/import"
+    answer = client.ask("PUT", path, body=body, accept=(400, 409, 413))
+    result = answer.json()
+    if answer.status != 200:
+        return _Report(key.id, problems=[result["detail"]])
+    if result["outcome"] == "revoked":
+        return _Report(key.id, "skipped", ["Not imported, because it was revoked here."])
+    kept = [f"Its {part} was changed here, and is kept." for part in result["kept"]]
+    report = _Report(key.id, result["outcome"], kept)
+    if "policy" in result["kept"]:
+        return report
+    report.problems += key.problems
+    texts = "".join((*key.policies.values(), key.session_policy)).lower()
+    if "aws:sourceip" in texts or "aws:securetransport" in texts:
+        report.warnings.append(
+            "aws:SourceIp and aws:SecureTransport describe the connection to the node. "
+            "X-Forwarded headers of a proxy do not count."
+        )
+    if before is not None and (grants := ", ".join(describe_grants(before))):
+        # Release 0.4.0 translated policies into grants, which may be wider.
+        (report.warnings if before["imported"] else report.problems).append(
+            f"Besides its policies it has these grants: {grants}. See `dynamo key disallow`."
+        )
+    return report

@@ -1,0 +1,125 @@
+"""The subcommands `dynamo key policy` and `dynamo key check`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, BinaryIO
+
+import click
+
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.node_client import quoted
+from dynamo.client.paths import read_path
+from dynamo.client.session import Session, with_cluster
+from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
+from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.text.decoding import BadText, decode_text
+from dynamo.text.phrases import printable
+
+
+@click.command("policy")
+@click.argument("key")
+@click.argument("file", type=click.File("rb"), required=False)
+@click.option("--remove", is_flag=True, help="Remove the policy. The key's grants stay.")
+@with_cluster
+def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> None:
+    """Show, replace or remove the IAM policy of a key.
+
+    KEY is its name or id. FILE has the new policy as JSON; - is standard input. An Allow adds to
+    the key's grants, and a Deny overrides every permission.
+    """
+    if file is not None and remove:
+        raise click.UsageError("Give either FILE or --remove.")
+    client = session.client()
+    found = find_key(client, key)
+    if file is None and not remove:
+        _show(found.get("policy"), as_json=session.as_json)
+        return
+    path = f"/v1/keys/{quoted(found['id'])}/policy"
+    if file is None:
+        client.ask("DELETE", path)
+    else:
+        client.ask("PUT", path, body=_read_policy(file))
+        warn_if_open(client)
+    if session.as_json:
+        _show(find_key(client, found["id"])["policy"], as_json=True)
+    click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
+    if (found["policy"] or {}).get("minio_user"):
+        click.echo(
+            "Warning: The imported policies, including any session policy, are gone. MinIO's "
+            "evaluation rules no longer apply to this key, and later imports keep this change.",
+            err=True,
+        )
+    if found["disabled"]:
+        click.echo("Warning: The key stays disabled until an import enables it.", err=True)
+    if grants := ", ".join(describe_grants(found)):
+        click.echo(f"The key keeps these grants: {printable(grants)}", err=True)
+
+
+def _read_policy(file: BinaryIO) -> dict[str, Any]:
+    data = file.read(POLICY_BYTES_MAX + 1)
+    if len(data) > POLICY_BYTES_MAX:
+        raise Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", WRONG_USE)
+    try:
+        return parse_document(decode_text(data))
+    except BadText as error:
+        raise Failure(f"The policy {error}.", WRONG_USE) from None
+    except PolicyError as error:
+        raise Failure(str(error), WRONG_USE) from None
+
+
+def _show(found: Json | None, *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(found))
+    elif found is None:
+        click.echo("The key has no policy.", err=True)
+    else:
+        if found["minio_user"]:
+            click.echo(f"Imported from the MinIO user {printable(found['minio_user'])}.", err=True)
+        titled = [(name and f"Policy {name}:", text) for name, text in found["documents"].items()]
+        if found["session"]:
+            titled.append(("Session policy:", found["session"]))
+        for title, text in titled:
+            if title:
+                click.echo(printable(title), err=True)
+            click.echo(json.dumps(json.loads(text), indent=2))
+
+
+@click.command("check")
+@click.argument("key")
+@click.argument("action")
+@click.argument("path", required=False)
+@click.option(
+    "--context",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="The value of a condition key, such as aws:SourceIp=192.0.2.7.",
+)
+@with_cluster
+def check(
+    session: Session, key: str, action: str, path: str | None, context: tuple[str, ...]
+) -> None:
+    """Tell whether a key may do something, and which statement decides.
+
+    ACTION is an S3 action such as s3:GetObject, or read, write, delete or list. PATH is BUCKET,
+    BUCKET/FILE or BUCKET/PREFIX. The exit status is 0 if the request is allowed, and 1 if denied.
+    """
+    if not all("=" in each for each in context):
+        raise click.BadParameter("Write it as NAME=VALUE.", param_hint="'--context'")
+    body: dict[str, Any] = {"action": action, "context": dict(c.split("=", 1) for c in context)}
+    if path:
+        place = read_path(path.removeprefix("arn:aws:s3:::"))
+        body |= {"bucket": place.bucket, "key": place.key}
+    client = session.client()
+    answer = client.ask("POST", f"/v1/keys/{quoted(find_key(client, key)['id'])}/check", body=body)
+    result = answer.json()
+    if session.as_json:
+        session.print_answer(answer)
+    else:
+        word = "Allowed" if result["allowed"] else "Denied"
+        click.echo(f"{word} by {printable(result['reason'])}.")
+    if missing := printable(", ".join(result["missing_context"])):
+        click.echo(f"Warning: Checked without a value for {missing}. See --context.", err=True)
+    if not result["allowed"]:
+        click.get_current_context().exit(1)

@@ -1,0 +1,135 @@
+"""The subcommand `dynamo token rotate`."""
+
+from __future__ import annotations
+
+import os
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.login import Login, read_ca, read_login, store_login
+from dynamo.client.node_client import NodeClient
+from dynamo.client.node_list import NodeList
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+
+if TYPE_CHECKING:
+    from dynamo.config import Config
+
+TAKE_S = 30.0
+"""Seconds in which a node must take up the token in its file."""
+
+POLL_S = 0.25
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Replace the admin token, also if it is lost."""
+
+
+@command.command("rotate")
+@click.option(
+    "--conf",
+    type=click.Path(exists=True, dir_okay=False),
+    help="The configuration of a running node on this machine. Then the old token is not needed.",
+)
+@with_yes
+@with_cluster
+def rotate(session: Session, conf: str | None, yes: bool) -> None:
+    """Make a new admin token, and print it. All nodes then refuse the old one.
+
+    Nodes that have the file secrets/admin update it. A node that is down deletes it on its return.
+
+    If the token is lost, run this with --conf on the machine of any node, as the user of that node.
+    """
+    from dynamo.config.secret_folder import new_secret
+
+    if conf is None:
+        _require_token(session)
+    confirm("Replace the admin token? Whoever has the old one is then refused.", yes)
+    token = new_secret(os.urandom)
+    click.echo(token)  # First, so that no interruption leaves a token that nobody knows.
+    if conf is None:
+        _send(session, token)
+    else:
+        _leave_in_file(session, conf, token)
+    click.echo("This is the admin token now. Store it, because it is shown only once.", err=True)
+    _renew_login(session, token)
+
+
+def _require_token(session: Session) -> None:
+    try:
+        session.client().ask("GET", "/v1/keys")
+    except Failure as failure:
+        if failure.exit_code != NOT_ALLOWED:
+            raise
+        advice = "If the token is lost, run `dynamo token rotate --conf FILE` beside any node."
+        raise Failure(f"{failure.message} {advice}", NOT_ALLOWED) from None
+
+
+def _send(session: Session, token: str) -> None:
+    try:
+        session.client().ask("PUT", "/v1/token", body={"token": token})
+    except Failure as failure:
+        # The answer to a first try may be lost, and the second had the old token.
+        if not _is_accepted(session, session.login._replace(node=session.nodes.current), token):
+            advice = "Keep both tokens until you know which one `dynamo status` takes."
+            raise Failure(f"{failure.message} {advice}", failure.exit_code) from None
+
+
+def _leave_in_file(session: Session, conf: str, token: str) -> None:
+    """Write the token where the node looks for it, and wait until the node accepts it."""
+    from dynamo.config import ConfigError, load
+    from dynamo.config.secret_folder import SecretFolder
+
+    try:
+        config = load(conf, host_name=socket.gethostname(), environ=os.environ)
+        folder = SecretFolder(config.node.data_dir)
+        if not folder.data_dir.is_dir():
+            raise Failure(f"{folder.data_dir} does not exist, so the token was not replaced.")
+        folder.write("admin", f"{token}\n")
+    except ConfigError as error:
+        raise Failure(f"The token was not replaced: {error}") from None
+    until = session.timing.now() + TAKE_S
+    while not _is_accepted(session, _own_login(config, folder.where / "ca.pem"), token):
+        if session.timing.now() > until:
+            raise Failure(
+                f"The token is in {folder.where / 'admin'}, but is not valid yet. It will be as "
+                "soon as this node runs with `access: keys`, and reaches a majority."
+            )
+        session.timing.sleep(POLL_S)
+
+
+def _own_login(config: Config, ca: Path) -> Login:
+    """Return the way to the node on this machine."""
+    if config.tls.cert is None and not ca.exists():
+        return Login(f"http://{config.listen.api}")
+    return Login(f"https://{config.advertise.api}", ca=read_ca(str(ca)) if ca.exists() else "")
+
+
+def _is_accepted(session: Session, place: Login, token: str) -> bool:
+    login = Login(place.node, admin_token=token, ca=place.ca or session.login.ca)
+    try:
+        answer = NodeClient(NodeList(place.node, None), session.timing, login).ask(
+            "GET", "/v1/access"
+        )
+    except Failure:
+        return False
+    return bool(answer.json()["client"] == "admin")
+
+
+def _renew_login(session: Session, token: str) -> None:
+    """Store the token if the stored login is for this cluster. Warn if the old one still works."""
+    stored, old = read_login(), session.login.admin_token
+    if stored.admin_token and _is_accepted(session, stored, token):
+        store_login(stored._replace(admin_token=token))
+        click.echo("Your login has the new token.", err=True)
+    if old and _is_accepted(session, session.login, old):
+        click.echo(
+            "The old token still works where it is cluster.admin_token of a node. Take it out of "
+            "the settings of those nodes, and restart them.",
+            err=True,
+        )

@@ -1,0 +1,57 @@
+"""The folder and the passphrase, which all subcommands of `dynamo backup` take."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.features.backup.engine.progress import say
+from dynamo.features.backup.engine.repository import (
+    BackupFolder,
+)
+
+PASSPHRASE_CHARS_MIN, DISTINCT_CHARS_MIN = 10, 5
+PASSPHRASE_VARIABLE = "DYNAMO_BACKUP_PASSPHRASE"
+
+with_folder = click.argument(
+    "path", type=click.Path(file_okay=False, path_type=Path), metavar="DIR"
+)
+
+
+def ask_passphrase(is_new: bool) -> str:
+    """Return the passphrase. Refuse a trivial one for a new backup, where it can still change."""
+    passphrase = _read_passphrase(is_new)
+    is_trivial = len(passphrase) < PASSPHRASE_CHARS_MIN or len(set(passphrase)) < DISTINCT_CHARS_MIN
+    if is_trivial and is_new:
+        raise Failure(
+            "This passphrase is too weak. It protects all files and access keys, and cannot be "
+            f"changed. Use at least {PASSPHRASE_CHARS_MIN} varied characters, such as the output "
+            "of `openssl rand -base64 24`.",
+            WRONG_USE,
+        )
+    if is_trivial:
+        say("Warning: This passphrase is weak. To change it, start a backup in a new directory.")
+    return passphrase
+
+
+def _read_passphrase(is_new: bool) -> str:
+    if passphrase := os.environ.get(PASSPHRASE_VARIABLE, "").rstrip("\r\n"):
+        return passphrase
+    if not sys.stdin.isatty():
+        raise Failure(f"A backup needs a passphrase. Put it into {PASSPHRASE_VARIABLE}.", WRONG_USE)
+    question = "Passphrase for the new backup" if is_new else "Passphrase"
+    return str(click.prompt(question, hide_input=True, confirmation_prompt=is_new, err=True))
+
+
+def require_snapshots(folder: BackupFolder) -> list[int]:
+    """Return the times of all snapshots. Raise `Failure` if there is none."""
+    if times := folder.list_states():
+        return times
+    raise Failure(
+        f"{folder.path} has no snapshot, because no `dynamo backup make` has finished.",
+        NOT_THERE,
+    )

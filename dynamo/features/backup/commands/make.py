@@ -1,0 +1,230 @@
+"""`dynamo backup make`: save a snapshot, verify it, prune, and report to the cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import attrs
+import click
+from msgspec.structs import replace
+
+from dynamo.client.failure import TRY_LATER, WRONG_USE, Failure
+from dynamo.client.option_types import RETENTION
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import Bar
+from dynamo.features.backup.commands.arguments import ask_passphrase, with_folder
+from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine.check import require_intact
+from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.create import BackupRun
+from dynamo.features.backup.engine.losses import describe_losses
+from dynamo.features.backup.engine.progress import (
+    BackupProgress,
+    Warnings,
+    name_amount,
+    name_counts,
+    name_time,
+    say,
+)
+from dynamo.features.backup.engine.prune import PrunePlan, Pruner
+from dynamo.features.backup.engine.repository import DISK_FULL, STATES, BackupFolder, open_to_write
+from dynamo.features.backup.rules.manifest import Catalog
+from dynamo.features.backup.rules.snapshots import BackupState, name_state
+from dynamo.features.backup.status_line import CLOCK_SKEW_S
+from dynamo.kernel.model.formats.last_backup import LastBackup
+from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+from dynamo.text.timestamps import timestamp
+
+_NODE_FILES = ("chunks/label", "disks.json", "disk.json")
+"""Each of these identifies a data directory or a data disk of a node."""
+
+
+@click.command()
+@with_folder
+@click.option(
+    "--keep",
+    type=RETENTION,
+    help="Retention: prune a snapshot this long after the next one was made, such as 180d. "
+    "Later runs remember it.  [default: 30d]",
+)
+@click.option("--compare", is_flag=True, help="Compare all files, not only the changed ones.")
+@click.option("--new-cluster", is_flag=True, help="This cluster replaces the one saved in DIR.")
+@click.option("--yes", "-y", is_flag=True, help="Prune even if that deletes unusually much.")
+@with_cluster
+def make(
+    session: Session, path: Path, keep: int | None, compare: bool, new_cluster: bool, yes: bool
+) -> None:
+    """Add a snapshot of the cluster to a backup, then prune expired snapshots.
+
+    This saves all buckets with their files, versions and settings, and all access keys. It is
+    incremental, and resumes after an interruption. It needs the admin token.
+
+    Only a complete backup prunes. Deleting much more than a regular run needs confirmation.
+    """
+    with closing(ClusterLink(session)) as link:
+        catalog = link.read_catalog()
+        with open_to_write(path, ask_passphrase) as folder:
+            # One clock that is ahead must not expire snapshots.
+            pruner = Pruner(folder, min(catalog.now_ms, int(session.timing.wall() * 1000)))
+            job = _Job(
+                link, folder, catalog, pruner, keep and keep * 1000, compare, new_cluster, yes
+            )
+            snapshot = job.run()
+            totals = pages.add_up(folder, snapshot.buckets)
+    if session.as_json:
+        result = {
+            "time": timestamp(snapshot.time_ms),
+            "complete": not job.unread,
+            "added": folder.added,
+            "files": totals.versions,
+            "bytes": totals.size,
+            "pruned": pruner.pruned,
+            "freed": pruner.freed,
+            "warnings": job.warnings.texts,
+        }
+        click.echo(json.dumps(result))
+    if job.unread:
+        raise Failure(
+            f"The backup is not complete: {job.unread} could not be read. Their earlier copies and "
+            "everything else are saved, and no snapshot was pruned. Check `dynamo status`, and run "
+            "the command again."
+        )
+    say(
+        f"Saved {spoken_count(len(snapshot.buckets), 'bucket')}: "
+        f"{name_amount(totals.versions, totals.size)}. New in {path}: {spoken_size(folder.added)}. "
+        f"Earlier snapshots are kept for {spoken_time(snapshot.keep_ms / 1000)}."
+    )
+    if keep and job.blocker:
+        raise Failure("The snapshot is saved, but --keep was not applied.", job.blocker.exit_code)
+
+
+@attrs.define(eq=False)
+class _Job:
+    """The steps of one invocation."""
+
+    link: ClusterLink
+    folder: BackupFolder
+    catalog: Catalog
+    pruner: Pruner
+    keep_ms: int | None
+    compares_all: bool
+    is_new_cluster: bool
+    is_confirmed: bool
+
+    unread: str = ""
+    """How many files and buckets the cluster could not provide, in words."""
+
+    blocker: Failure | None = None
+    """Why pruning needs the operator."""
+
+    @property
+    def warnings(self) -> Warnings:
+        return self.pruner.warnings
+
+    def run(self) -> BackupState:
+        folder = self.folder
+        previous, has_garbage = folder.read_newest(), folder.is_dirty()
+        self._check_setup()
+        try:
+            snapshot = self._save()
+        except Failure as failure:
+            if failure.code != DISK_FULL or not has_garbage or not self._collect_garbage():
+                raise
+            folder.added, has_garbage = 0, False
+            snapshot = self._save()
+        require_intact(folder, snapshot.time_ms)
+        if previous is not None:
+            self._warn_of_losses(previous, snapshot)
+        if self.unread:
+            return snapshot
+        if not has_garbage:
+            folder.mark_clean()
+        snapshot = self._prune(snapshot)
+        self._report()
+        if folder.is_dirty():
+            self._collect_garbage()
+        return snapshot
+
+    def _check_setup(self) -> None:
+        path, times = self.folder.path.resolve(), self.folder.list_states()
+        if not times:
+            say(f"This is the first backup in {self.folder.path}. Store its passphrase elsewhere.")
+        for parent in path.parents:
+            if any(os.path.exists(parent / name) for name in _NODE_FILES):
+                self.warnings.add(
+                    f"The backup is inside {parent}, a data directory of a node, and would be lost "
+                    "with that node. Move it to another disk."
+                )
+        limit_ms = self.pruner.now_ms + CLOCK_SKEW_S * 1000
+        if future := [each for each in times if each > limit_ms]:
+            self.warnings.add(
+                f"The snapshots from {name_state(future[0])} on are dated in the future, and so is "
+                "this one. Check the clocks of this machine and the cluster. If they are right, "
+                f"delete those files from {path / STATES}, and run the command again."
+            )
+
+    def _save(self) -> BackupState:
+        with Bar(self.link.timing, in_bytes=True) as bar:
+            progress = BackupProgress(bar)
+            run = BackupRun(self.link, self.folder, progress, self.catalog, self.compares_all)
+            snapshot = run.run(self.pruner.now_ms, self.keep_ms, is_new_cluster=self.is_new_cluster)
+        self.unread = name_counts(progress.counts, gaps="file", buckets="bucket")
+        return snapshot
+
+    def _warn_of_losses(self, previous: BackupState, snapshot: BackupState) -> None:
+        now, keep_ms = self.link.timing.wall(), self.keep_ms or snapshot.keep_ms
+        for loss in describe_losses(self.folder, previous, snapshot):
+            self.warnings.add(
+                f"Deleted since the last backup: {loss}. The snapshot of "
+                f"{name_time(previous.time_ms, now)} has the data, and is kept until "
+                f"{name_time(snapshot.time_ms + keep_ms, now)}."
+            )
+
+    def _collect_garbage(self) -> bool:
+        """Return True if that has freed space."""
+        try:
+            self.pruner.collect_garbage()
+        except Failure as failure:
+            self.warnings.add(failure.message)
+        return self.pruner.freed > 0
+
+    def _prune(self, snapshot: BackupState) -> BackupState:
+        """Prune, and only then store a shorter retention in the snapshot."""
+        wanted = replace(snapshot, keep_ms=self.keep_ms or snapshot.keep_ms)
+        is_shorter = wanted.keep_ms < snapshot.keep_ms
+        try:
+            if is_shorter or self.pruner.is_due(wanted.keep_ms):
+                self.pruner.prune(wanted.keep_ms, snapshot.keep_ms, self._approve)
+            if is_shorter:
+                self.folder.write_state(wanted, is_finished=True)
+        except Failure as failure:
+            self.warnings.add(failure.message)
+            if is_shorter or failure.exit_code != TRY_LATER:
+                self.blocker = failure
+            return snapshot
+        return wanted
+
+    def _approve(self, plan: PrunePlan) -> bool:
+        if not plan.concern:
+            return True
+        self.warnings.add(f"{plan.summary} {plan.concern}")
+        can_ask = sys.stdin.isatty() and sys.stderr.isatty()
+        if self.is_confirmed or (can_ask and click.confirm("Prune?", err=True)):
+            return True
+        raise Failure(
+            "Nothing was pruned, because that needs confirmation. Review the snapshots with "
+            f"`dynamo backup ls {shlex.quote(str(self.folder.path))}`. Then repeat this command "
+            "once with --yes to delete them, or with a longer --keep to retain them.",
+            WRONG_USE,
+        )
+
+    def _report(self) -> None:
+        try:
+            self.link.record_backup(LastBackup(self.pruner.now_ms, self.blocker is not None))
+        except Failure as failure:
+            self.warnings.add(f"`dynamo status` will not show this backup. {failure.message}")

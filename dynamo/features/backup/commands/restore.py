@@ -1,0 +1,218 @@
+"""The options and the summary of `dynamo backup restore`."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import click
+
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.paths import read_path
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
+from dynamo.features.backup.commands.arguments import ask_passphrase, require_snapshots, with_folder
+from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.progress import (
+    name_counts,
+    name_time,
+    say,
+)
+from dynamo.features.backup.engine.repository import (
+    BackupFolder,
+    PieceDamaged,
+    open_to_read,
+)
+from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
+from dynamo.features.backup.engine.restore_access import warn
+from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.rules.snapshots import BackupState
+from dynamo.text.phrases import names, spoken_count
+from dynamo.text.quantities import refuse_ambiguous_minutes
+from dynamo.text.timestamps import read_moment
+
+_RESULTS = (
+    *("restored", "overwritten", "same", "differs", "locked", "failed", "damaged", "gaps"),
+    *("buckets", "keys", "hidden", "expired", "permissions"),
+)
+"""The counts that a restore prints as JSON."""
+
+
+@click.command()
+@with_folder
+@click.argument("only", required=False, metavar="[BUCKET[/PREFIX]]")
+@click.option("--as-of", metavar="TIME", help="Use the last snapshot up to this time.")
+@click.option("--as", "new_name", metavar="NAME", default="", help="Give the bucket another name.")
+@click.option("--overwrite", "overwrites", is_flag=True, help="Replace files that differ.")
+@click.option(
+    "--passive",
+    "is_passive",
+    is_flag=True,
+    help="Leave out lifecycle rules, webhooks and mirrors. Use this for a test restore.",
+)
+@click.option("--dry-run", "is_dry_run", is_flag=True, help="Only show what would change.")
+@with_yes
+@with_cluster
+def restore(
+    session: Session, path: Path, only: str | None, as_of: str | None, yes: bool, **chosen: Any
+) -> None:
+    """Restore a whole cluster, a bucket or some files from a backup.
+
+    This adds the files that the cluster lacks or cannot read, and deletes none. A file that differs
+    is kept, unless you add --overwrite. Permissions are those of the snapshot, less what was
+    revoked since. The command can be repeated safely, and needs the admin token.
+    """
+    bucket, prefix = ("", "") if only is None else read_path(only)
+    options = RestoreOptions(bucket=bucket, prefix=prefix, **chosen)
+    if options.new_name and not bucket:
+        raise Failure("--as is for one bucket. Name it after DIR.", WRONG_USE)
+    with open_to_read(path, ask_passphrase) as folder, closing(ClusterLink(session)) as link:
+        now = session.timing.wall()
+        snapshots = Snapshots(folder, _choose_state(folder, as_of, options, now), now)
+        run = RestoreRun(link, snapshots, link.read_catalog(), options)
+        replaced = run.list_empty_namesakes()
+        _confirm_risks(run, replaced, yes or options.is_dry_run)
+        counts = run.run(replaced)
+        if session.as_json:
+            click.echo(json.dumps({kind: counts[kind] for kind in _RESULTS}))
+        missing = _look_back(snapshots, options, has_restored=bool(counts["restored"]))
+    _sum_up(counts, options)
+    if missing:
+        raise Failure(missing, NOT_THERE)
+
+
+def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
+    """Ask before anything changes. With `yes`, print the same texts as warnings."""
+
+    def ask(text: str) -> None:
+        if run.options.is_dry_run:
+            warn(text)
+        else:
+            confirm(f"{text} Continue?", yes)
+
+    snapshots, access = run.snapshots, run.access
+    if snapshots.unreadable:
+        warn(
+            "Revocations that only a damaged snapshot records are not applied. Check `dynamo key "
+            f"ls` afterwards. Damaged: {names(list(map(snapshots.name, snapshots.unreadable)))}."
+        )
+    if (newer_ms := access.find_newer_copy()) is not None:
+        ask(
+            "This folder is outdated: an earlier restore used one with a snapshot from "
+            f"{snapshots.name(newer_ms)}. Keys and buckets that only this restore creates may get "
+            "secrets and permissions that were revoked. Prefer the newer folder."
+        )
+    if access.is_exposing:
+        confirm_or_warn(
+            "The saved cluster had access keys, but this node has `access: open`. The restored "
+            "files are public to everybody who can reach it, until you set `access: keys`.",
+            yes,
+        )
+    if run.list_new_buckets() and (others := access.list_other_keys()):
+        warn(
+            "These keys are not from the snapshot, and their policies or their rights in all "
+            f"buckets also apply to the restored ones: {names(others, len(others))}."
+        )
+    if heirs := run.list_heirs():
+        ask(
+            f"The cluster has other keys with the ids of saved ones: {names(heirs, len(heirs))}. "
+            "They get the access that ownership, bucket policies and ACLs give to these ids."
+        )
+    if replaced:
+        ask(f"The saved buckets replace empty ones and their rights: {names(replaced)}.")
+    is_overwriting = run.options.overwrites and not run.options.is_dry_run
+    if is_overwriting and (differing := run.count_overwritten()):
+        ask(f"This permanently replaces {spoken_count(differing, 'file')}, even if newer.")
+
+
+def _look_back(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
+    """Name the snapshots that have files which the chosen one lacks. It may be from after a loss.
+
+    Return an error message if it has none of the files that the user asks for, and "" otherwise.
+    """
+    prefix, has_any, is_elsewhere = options.prefix, False, False
+    saved = {each.bucket.name: each for each in snapshots.chosen.buckets}
+    every = sorted({*saved, *snapshots.list_earlier_buckets()})
+    for name in [options.bucket] if options.bucket else every:
+        if name in saved and snapshots.has_files(saved[name].indexes, prefix):
+            # A restore that changes nothing has probably missed the files that the user wants.
+            share = 0.5 if has_restored else 0
+            found, lost = snapshots.find_lost(saved[name], prefix, share) or (None, 0)
+            has_any, files = True, spoken_count(lost, "file")
+            text = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
+        else:
+            text = f"This snapshot has no current file in {name}/{prefix}, but another one has."
+            found = snapshots.find_files(name, prefix)
+        if found is not None:
+            is_elsewhere = True
+            warn(f"{text} To restore that one, use --as-of '{snapshots.name(found)}'.")
+    if has_any:
+        return ""
+    if is_elsewhere:
+        return "The files are missing or deleted in this snapshot. Use the one named above."
+    if prefix:
+        return f"No snapshot has a current file whose name begins with {prefix!r}."
+    return ""
+
+
+def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
+    """Print the summary. Raise `Failure` unless clients can read all saved files."""
+    counts["restored"] += counts["overwritten"]
+    done = name_counts(counts, restored="file", keys="access key") or "no file"
+    same = f" Already present: {name_counts(counts, same='file')}." * bool(counts["same"])
+    say(f"{'Would restore' if options.is_dry_run else 'Restored'} {done}.{same}")
+    if not options.bucket:
+        del counts["expired"]  # The saved cluster would have deleted these files by now too.
+    left = [
+        f"{amount} {reason}"
+        for kind, noun, reason in (
+            ("failed", "file", "could not be stored. Look at `dynamo status`, and try again."),
+            ("buckets", "bucket", "could not be restored."),
+            ("differs", "file", "differed in the cluster. --overwrite replaces such files."),
+            ("locked", "file", "could not be replaced because of a lock."),
+            ("hidden", "file", "remained hidden by delete markers or newer versions."),
+            ("expired", "file", "will be deleted by lifecycle rules. Restore with --as NAME."),
+            ("permissions", "permission", "could not be restored."),
+            ("damaged", "file", "could not be read from this snapshot."),
+            ("gaps", "gap", "in the backup: the cluster could not be read when it was made."),
+        )
+        if (amount := name_counts(counts, **{kind: noun}))
+    ]
+    if left:
+        raise Failure(" ".join(["The restore is incomplete.", *left]))
+
+
+def _choose_state(
+    folder: BackupFolder, as_of: str | None, options: RestoreOptions, now: float
+) -> BackupState:
+    """Return the snapshot to restore, and say which it is."""
+    times, bucket = require_snapshots(folder), options.bucket
+    if as_of is not None:
+        try:
+            if options.overwrites:
+                refuse_ambiguous_minutes(as_of)
+            last_ms = read_moment(as_of, now, is_local=True)[1]
+        except (ValueError, OverflowError) as error:
+            raise Failure(f"--as-of {as_of[:60]!r} {error}.", WRONG_USE) from None
+        if last_ms < times[0]:
+            raise Failure(f"The oldest snapshot is from {name_time(times[0], now)}.", NOT_THERE)
+        times = [time_ms for time_ms in times if time_ms <= last_ms]
+    newest, why = name_time(times[-1], now), ""
+    for time_ms in reversed(times):
+        try:
+            state = folder.read_state(time_ms)
+        except PieceDamaged:
+            why = why or f"The snapshot of {newest} is damaged."
+            continue
+        if bucket and all(saved.bucket.name != bucket for saved in state.buckets):
+            why = why or f"The snapshot of {newest} has no bucket named {bucket!r}."
+        elif why:
+            advice = f"To restore the last suitable one, add --as-of '{name_time(time_ms, now)}'."
+            raise Failure(f"{why} {advice}", NOT_THERE)
+        else:
+            buckets = spoken_count(len(state.buckets), "bucket")
+            say(f"Using the snapshot of {state.catalog.cluster} from {newest}, with {buckets}.")
+            return state
+    raise Failure(f"{why} No earlier one is suitable.", NOT_THERE)

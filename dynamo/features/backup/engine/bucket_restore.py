@@ -1,0 +1,267 @@
+"""Restores the files of one bucket, page by page.
+
+The range of each page is listed first, and only what the cluster lacks is sent. So an interrupted
+restore resumes where it stopped. The node decides again when it stores a file. Files that
+the cluster lists are verified, and those that it cannot read are sent too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from functools import lru_cache, partial
+from itertools import accumulate
+
+import attrs
+from blake3 import blake3
+from msgspec.structs import replace
+
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.threads import work_on
+from dynamo.features.backup.engine import check, pages
+from dynamo.features.backup.engine.cluster_client import THREADS, TRIES, ClusterLink
+from dynamo.features.backup.engine.progress import NAMED_MAX, BackupProgress, name_record
+from dynamo.features.backup.engine.repository import PieceDamaged
+from dynamo.features.backup.engine.restore_verification import find_unreadable
+from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
+from dynamo.features.backup.rules import protocol
+from dynamo.features.backup.rules.manifest import (
+    SavedBucket,
+    SavedRecord,
+    SavedVersion,
+    StoredPiece,
+)
+from dynamo.features.backup.rules.protocol import RECORDS_MAX, SEGMENT_BYTES, RecordOutcome
+from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
+from dynamo.kernel.model.formats.parts import PARTS_META
+
+_DIFFERS = "The file in the cluster differs, and is kept."
+_RESTRICTED = "Its ACL was restricted after the snapshot. The removed grants are not restored."
+_UNREADABLE = "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
+
+_Listed = dict[str, tuple[SavedVersion, ...]]
+
+
+@attrs.define(eq=False)
+class BucketSender:
+    """The work of a restore on one bucket.
+
+    It counts the versions by their `dynamo.features.backup.rules.protocol.Outcome`. Those that the
+    backup cannot give count as "damaged", and those that it never got as "gaps".
+    """
+
+    link: ClusterLink
+    snapshots: Snapshots
+    progress: BackupProgress
+    saved: BucketState
+    target: SavedBucket | None
+    """The bucket in the cluster. It is None if a dry run has found none."""
+
+    original: SavedBucket | None
+    """The saved bucket in the cluster, if it exists and `target` is a copy of it."""
+
+    prefix: str
+    overwrites: bool
+    is_dry_run: bool
+    verifies: bool
+
+    def send(self) -> None:
+        """Send all that the cluster lacks. Raises `Failure` if it can take nothing any more."""
+        name = self.saved.bucket.name
+        if self.saved.problem:
+            self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
+        indexes, damaged = pages.split_indexes(self.snapshots.folder, self.saved.indexes)
+        for file in damaged:
+            advice = self.snapshots.advise_on_list(name)
+            self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
+        wanted = (
+            (after, page)
+            for after, page in pages.list_pages(self.snapshots.folder, indexes)
+            if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
+        )
+        work_on(wanted, lambda: lambda found: self._send_page(*found), THREADS)
+
+    def _send_page(self, after: str, page: PageEntry) -> None:
+        name = self.saved.bucket.name
+        try:
+            records = pages.read_page(self.snapshots.folder, page, after)
+        except PieceDamaged:
+            advice = self.snapshots.advise_on_list(name, after + "\0", page.last)
+            line = f"{check.describe_lost_page(name, page)} {advice}"
+            self.progress.count("damaged", page.versions, line)
+            return
+        wanted = {record.name: record for record in records if record.key.startswith(self.prefix)}
+        held = self._list(self.target, after, page, wanted)
+        if shared := {n: r for n, r in wanted.items() if any(map(acl_of, r.versions))}:
+            wanted |= self._restrict_acls(
+                shared, held, self._list(self.original, after, page, shared)
+            )
+        present = [
+            record
+            for record in wanted.values()
+            if held.get(record.name)
+            and missing_versions(record.versions, held[record.name]) is not None
+        ]
+        unreadable = self._find_unreadable(present) if self.verifies else {}
+        small, read_bundle = [], lru_cache(maxsize=4)(self.snapshots.folder.get)
+        for record in wanted.values():
+            if not self._is_to_send(record, held.get(record.name, ()), record.name in unreadable):
+                continue
+            try:
+                record = _with_bodies(record, read_bundle)
+                if record.name in unreadable:
+                    self._store([record], {record.name: unreadable[record.name]})
+                elif any(v.chunks or PARTS_META in v.meta for v in record.versions):
+                    self._store([record], {})
+                else:
+                    small.append(record)
+            except PieceDamaged:
+                self._count(
+                    record, "damaged", check.DAMAGED_CONTENT + self._advise(record, "damaged")
+                )
+        for at in range(0, len(small), RECORDS_MAX):
+            self._store(small[at : at + RECORDS_MAX], {})
+
+    def _list(
+        self, bucket: SavedBucket | None, after: str, page: PageEntry, names: Container[str]
+    ) -> _Listed:
+        listed = self.link.list_records(bucket, after, page.last) if bucket else ()
+        return {record.name: record.versions for record in listed if record.name in names}
+
+    def _restrict_acls(
+        self, records: dict[str, SavedRecord], *listings: _Listed
+    ) -> dict[str, SavedRecord]:
+        """Return records without the grants that a later snapshot or the cluster has removed."""
+        later = self.snapshots.find_later_versions(self.saved.bucket, list(records.values()))
+        owner, found = (self.target or self.saved.bucket).properties.get("owner", ""), {}
+        for name, record in records.items():
+            others = later[name] + [each for listed in listings for each in listed.get(name, ())]
+            versions = tuple(restrict_acl(each, others, owner) for each in record.versions)
+            if versions != tuple(restrict_acl(each, (), owner) for each in record.versions):
+                self._count(record, "restricted", _RESTRICTED)
+            found[name] = replace(record, versions=versions)
+        return found
+
+    def _advise(self, record: SavedRecord, kind: str) -> str:
+        """Return which other snapshot has a record, as long as lines of this kind are printed."""
+        if self.progress.counts[f"{kind} lines"] > NAMED_MAX:
+            return ""
+        return " " + self.snapshots.advise_on(self.saved.bucket.name, record.name)
+
+    def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
+        return find_unreadable(self.link, self.target, records) if self.target else {}
+
+    def _is_to_send(
+        self, record: SavedRecord, held: tuple[SavedVersion, ...], is_unreadable: bool
+    ) -> bool:
+        """Return True if the cluster is to get a record. Count it if not."""
+        if record.problem:
+            name = name_record(self.saved.bucket.name, record)
+            advice = "" if record.versions else self._advise(record, "gaps")
+            self.progress.count("gaps", line=check.describe_gap(name, record.problem) + advice)
+        missing = missing_versions(record.versions, held)
+        if missing is None and not self.overwrites:
+            self._count(record, "differs", _DIFFERS)
+        elif missing == [] and not is_unreadable:
+            self._count(record, "same")
+        elif not self.is_dry_run:
+            return True
+        elif missing is None:
+            self._count(record, "overwritten", "The backup would replace it.")
+        else:
+            self._count(record, "restored")
+        self.progress.advance(record.size)
+        return False
+
+    def _count(self, record: SavedRecord, kind: str, reason: str = "") -> None:
+        bucket = self.target or self.saved.bucket
+        line = reason and f"{name_record(bucket.name, record)}: {reason}"
+        self.progress.count(kind, len(record.versions), line)
+
+    def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
+        """Have the cluster store records, and try again those that fail. Raises `PieceDamaged`."""
+        for tries in range(1, TRIES + 1):
+            try:
+                outcomes = self._ask(records, repairs)
+                is_stored = outcomes[0].outcome in ("restored", "same")
+                if repairs and is_stored and self._find_unreadable(records):
+                    outcomes = [RecordOutcome("failed", _UNREADABLE)]
+            except Failure as failure:
+                if failure.ends_all or failure.exit_code == NOT_ALLOWED:
+                    raise
+                outcomes = [RecordOutcome("failed", failure.message)] * len(records)
+            failed = []
+            for record, told in zip(records, outcomes, strict=True):
+                if told.outcome == "failed" and tries < TRIES:
+                    failed.append(record)
+                else:
+                    reason = _DIFFERS if told.outcome == "differs" else told.reason
+                    self._count(record, told.outcome, reason)
+                    self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
+            if not (records := failed):
+                return
+            self.link.pause(tries)
+
+    def _ask(
+        self, records: list[SavedRecord], repairs: dict[str, list[int]]
+    ) -> list[RecordOutcome]:
+        assert self.target is not None
+        sent, spans = [], list[tuple[SavedVersion, int]]()
+        for record in records:
+            versions = []
+            for version in record.versions:
+                upload_id = self._send_segments(record, version)
+                versions.append(replace(version, chunks=(), upload_id=upload_id))
+                if version.chunks:
+                    spans.append((version, version.size - version.size % SEGMENT_BYTES))
+            sent.append(replace(record, versions=tuple(versions), problem=""))
+
+        def contents() -> Iterator[bytes]:
+            for version, start in spans:
+                yield from self._read(version.chunks, start, version.size)
+
+        request = protocol.RecordsToRestore(
+            self.target.name, self.target.id, sent, self.overwrites, repairs
+        )
+        size = sum(version.size - start for version, start in spans)
+        return list(self.link.ask("files", request, list[RecordOutcome], contents, size))
+
+    def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
+        """Send the whole segments of a content that the cluster lacks. Return their upload's id."""
+        if version.size < SEGMENT_BYTES:
+            return ""
+        assert self.target is not None
+        names = self.target.name, self.target.id, record.key
+        content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
+        wanted = protocol.UploadWanted(*names, content_name)
+        upload: protocol.SegmentUpload = self.link.ask("uploads", wanted, protocol.SegmentUpload)
+        for number in range(1, version.size // SEGMENT_BYTES + 1):
+            if number in upload.numbers:
+                self.progress.advance(SEGMENT_BYTES)
+                continue
+            stop = number * SEGMENT_BYTES
+            contents = partial(self._read, version.chunks, stop - SEGMENT_BYTES, stop)
+            segment = protocol.SegmentToStore(*names, upload.id, number)
+            self.link.ask("segments", segment, None, contents, SEGMENT_BYTES)
+        return upload.id
+
+    def _read(self, chunks: tuple[StoredPiece, ...], start: int, stop: int) -> Iterable[bytes]:
+        """Yield the bytes of a content from `start` up to `stop`."""
+        for chunk, end in zip(chunks, accumulate(chunk.size for chunk in chunks), strict=True):
+            if (begin := end - chunk.size) >= stop:
+                return
+            if end > start:
+                data = self.snapshots.folder.get(chunk)[max(start - begin, 0) : stop - begin]
+                yield data
+                self.progress.advance(len(data))
+
+
+def _with_bodies(record: SavedRecord, read: Callable[[StoredPiece], bytes]) -> SavedRecord:
+    versions = (
+        version
+        if (part := version.bundled) is None
+        else replace(version, body=read(part.bundle)[part.start : part.stop], bundled=None)
+        for version in record.versions
+    )
+    return replace(record, versions=tuple(versions))

@@ -1,0 +1,107 @@
+"""Verifies the blobs of a backup, and that each snapshot has all that it references."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+from dynamo.client.failure import Failure
+from dynamo.client.threads import work_on
+from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine.cluster_client import THREADS
+from dynamo.features.backup.engine.progress import BackupProgress, name_record
+from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.rules.snapshots import BackupState, PageEntry, name_state, pieces_of
+
+DAMAGED_CONTENT = "Its content in the backup is damaged or missing."
+
+
+def read_pieces(folder: BackupFolder, progress: BackupProgress) -> None:
+    """Read all blobs. The folder remembers the damaged ones."""
+
+    def read(found: tuple[str, int]) -> None:
+        try:
+            folder.read_piece(found[0])
+        except PieceDamaged:
+            progress.count("corrupt")
+        progress.advance(found[1])
+        progress.count("bytes", found[1])
+
+    progress.expect(sum(size for _, size in folder.list_pieces()))
+    progress.begin("Reading")
+    work_on(folder.list_pieces(), lambda: read, THREADS)
+
+
+def require_intact(folder: BackupFolder, time_ms: int) -> None:
+    """Raise `Failure` unless a snapshot's lists are readable, and all its blobs are present."""
+    for _, is_damage, text in find_faults(folder, [time_ms]):
+        if is_damage:
+            raise Failure(
+                f"The snapshot {name_state(time_ms)} is damaged, so nothing was pruned. {text} "
+                "Run `dynamo backup check`, then `dynamo backup make`."
+            )
+
+
+def find_faults(folder: BackupFolder, times: list[int]) -> Iterator[tuple[int, bool, str]]:
+    """Yield each fault of these snapshots: its snapshot, True if it is a damage, and a sentence.
+
+    The other faults are what a run could not read from the cluster.
+    """
+    with closing(pages.NameSet()) as sound:
+        for time_ms in times:
+            try:
+                for is_damage, text in _check_state(folder, folder.read_state(time_ms), sound):
+                    yield time_ms, is_damage, text
+            except PieceDamaged as error:
+                yield time_ms, True, f"{error} is damaged."
+
+
+def _check_state(
+    folder: BackupFolder, state: BackupState, sound: pages.NameSet
+) -> Iterator[tuple[bool, str]]:
+    """`sound` has the pages without a fault, which most snapshots share."""
+    for saved in state.buckets:
+        name = saved.bucket.name
+        if saved.problem:
+            yield False, describe_gap(name, saved.problem)
+        indexes, damaged = pages.split_indexes(folder, saved.indexes)
+        for file in damaged:
+            yield True, describe_lost_index(name, file)
+        for after, page in pages.list_pages(folder, indexes):
+            if (file := folder.file_of(page.piece)) not in sound:
+                faults = list(_check_page(folder, name, after, page))
+                yield from faults
+                if not faults:
+                    sound.add(file)
+
+
+def _check_page(
+    folder: BackupFolder, bucket: str, after: str, page: PageEntry
+) -> Iterator[tuple[bool, str]]:
+    try:
+        lacking = {piece for piece in pages.read_needs(folder, page) if not folder.has(piece)}
+        records = pages.read_page(folder, page, after) if lacking or page.gaps else []
+    except PieceDamaged:
+        yield True, describe_lost_page(bucket, page)
+        return
+    for record in records:
+        if not lacking.isdisjoint(pieces_of([record])):
+            yield True, f"{name_record(bucket, record)}: {DAMAGED_CONTENT}"
+        elif record.problem:
+            yield False, describe_gap(name_record(bucket, record), record.problem)
+
+
+def describe_gap(name: str, problem: str) -> str:
+    """Return the sentence for a file or a bucket that a run could not read."""
+    return f"{name} is older in the backup than it should be, or missing. {problem}"
+
+
+def describe_lost_index(bucket: str, file: str) -> str:
+    """Return the sentence for a damaged index."""
+    return f"{bucket}: Many files are missing, because {file} is damaged or missing."
+
+
+def describe_lost_page(bucket: str, page: PageEntry) -> str:
+    """Return the sentence for a damaged page."""
+    last = page.last.partition("\0")[0]
+    return f"{bucket}: The list of {page.versions:,} files up to {last} is damaged or missing."

@@ -1,0 +1,153 @@
+"""The requests of `dynamo backup` to a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from http.client import HTTPException, HTTPResponse
+from itertools import chain
+from typing import Any
+
+import msgspec
+
+from dynamo.bounds import backoff
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.client.session import Session
+from dynamo.features.backup.rules import protocol
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord, StoredPiece
+from dynamo.kernel.model.formats.last_backup import LastBackup
+
+THREADS = 4
+"""Requests at the same time."""
+
+ANSWER_S = 60.0
+"""Longest time without a byte from a node. One request may wait for several quorums in turn."""
+
+TRIES = 4
+"""Times that a file is tried before it counts as failed."""
+
+PAUSE_S = 0.25
+"""Time before the second try. It doubles with each further one."""
+
+_PATH = "/v1/backup/"
+
+
+class ClusterLink:
+    """Connections to a cluster. Several threads may use them."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self.timing = session, session.timing
+        self._idle: list[NodeClient] = []
+
+    @contextmanager
+    def _client(self) -> Iterator[NodeClient]:
+        try:
+            client = self._idle.pop()
+        except IndexError:
+            client = self._session.client(ANSWER_S)
+        try:
+            yield client
+        finally:
+            self._idle.append(client)
+
+    def close(self) -> None:
+        """Close the connections."""
+        for client in self._idle:
+            client.close()
+
+    def pause(self, tries: int) -> None:
+        """Wait after so many tries have failed."""
+        self.timing.sleep(backoff(tries - 1, PAUSE_S))
+
+    def read_catalog(self) -> Catalog:
+        """Return all of the cluster but its files."""
+        with self._client() as client:
+            answer = client.ask("GET", _PATH + "catalog", accept=(404,))
+        if answer.status == 404:
+            raise Failure("This node makes no backups. That needs release 0.4 or later.")
+        return msgspec.msgpack.decode(answer.body, type=Catalog)
+
+    def record_backup(self, backup: LastBackup) -> None:
+        """Report a complete backup to the cluster. Raises `Failure`."""
+        with self._client() as client:
+            body = msgspec.to_builtins(backup)
+            if client.ask("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
+                raise Failure("That needs release 0.5 or later on the node.")
+
+    def ask(
+        self,
+        route: str,
+        request: msgspec.Struct,
+        kind: Any = None,
+        contents: Callable[[], Iterable[bytes]] = tuple,
+        size: int = 0,
+    ) -> Any:
+        """Return the answer, which has the type `kind`. `contents` has `size` bytes to send too."""
+        with self._client() as client:
+            answer = _post(client, route, request, read_all, contents, size)
+            if answer.status != 200:
+                raise client.failure(answer)
+        return msgspec.msgpack.decode(answer.body, type=kind)
+
+    def list_records(
+        self, bucket: SavedBucket, after: str, until: str | None
+    ) -> Iterator[SavedRecord]:
+        """Yield the records whose names are above `after`, up to and with `until`."""
+        start: str | None = after
+        while start is not None:
+            wanted = protocol.ListingWanted(bucket.name, bucket.id, start, until)
+            listed = self.ask("listing", wanted, protocol.ListedRecords)
+            yield from listed.records
+            start = listed.next
+
+    def is_readable(self, wanted: protocol.ContentWanted) -> bool:
+        """Return True if the cluster can read a range of a version."""
+        with self._client() as client:
+            answer = _post(client, "verify", wanted, read_all)
+            if answer.status == 200:
+                return msgspec.msgpack.decode(answer.body, type=bool)
+            if answer.status != 404:
+                raise client.failure(answer)
+        # Release 0.4 lacks that route, so the range is downloaded.
+        whole, arrived = StoredPiece(b"", wanted.stop - wanted.start), list[StoredPiece]()
+        self.read_content(wanted, [whole], lambda piece, _: arrived.append(piece))
+        return bool(arrived)
+
+    def read_content(
+        self,
+        wanted: protocol.ContentWanted,
+        chunks: Iterable[StoredPiece],
+        take: Callable[[StoredPiece, bytes], None],
+    ) -> None:
+        """Give `take` the bytes of each chunk in a range, until the answer ends or breaks off."""
+
+        def read(response: HTTPResponse) -> NodeAnswer | None:
+            if response.status != 200:
+                return read_all(response)
+            try:
+                for chunk in chunks:
+                    if len(data := response.read(chunk.size)) < chunk.size:
+                        raise HTTPException
+                    take(chunk, data)
+            except (OSError, HTTPException):
+                # The next request asks only for the rest, and learns why.
+                client.close()
+            return None
+
+        with self._client() as client:
+            if (refusal := _post(client, "content", wanted, read)) is not None:
+                raise client.failure(refusal)
+
+
+def _post(
+    client: NodeClient,
+    route: str,
+    request: msgspec.Struct,
+    read: Callable[[HTTPResponse], Any],
+    contents: Callable[[], Iterable[bytes]] = tuple,
+    size: int = 0,
+) -> Any:
+    head = protocol.frame(request)
+    headers = {"Content-Type": protocol.MEDIA_TYPE, "Content-Length": str(len(head) + size)}
+    return client.exchange("POST", _PATH + route, headers, read, lambda: chain([head], contents()))

@@ -1,0 +1,190 @@
+"""Writes one snapshot of a cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from threading import Lock
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine.bucket_backup import BucketSaver
+from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.progress import BackupProgress, name_amount, say
+from dynamo.features.backup.engine.repository import BackupFolder
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
+from dynamo.features.backup.rules.protocol import ChangedFiles, ChangesWanted
+from dynamo.features.backup.rules.restoring import RESTORING
+from dynamo.features.backup.rules.snapshots import DAY_MS, KEEP_MS, BackupState, BucketState
+
+FEED_VERSIONS = 2000
+"""Versions from which a bucket's feed is read. A smaller bucket is compared in a moment, and its
+nodes then need to keep no log."""
+
+CHANGES_SHARE, CHANGES_MAX = 0.02, 100_000
+"""The share of a bucket's files that are read from its feed, and their most. With more changes,
+nearly all pages have one, and it is quicker to compare them all."""
+
+COMPARE_MS = 7 * DAY_MS
+"""Time after which all files of a bucket are compared, whatever its feed says."""
+
+NOTE_S = 20.0
+"""Seconds between two checkpoints."""
+
+
+@attrs.define(eq=False)
+class BackupRun:
+    """Adds a snapshot of a cluster to a backup."""
+
+    link: ClusterLink
+    folder: BackupFolder
+    progress: BackupProgress
+    catalog: Catalog
+    compares_all: bool = False
+
+    _state: BackupState = attrs.field(init=False)
+    """The new snapshot, without its buckets."""
+
+    _buckets: dict[str, BucketState] = attrs.field(factory=dict, init=False)
+    """The buckets as far as they are saved, by this run or by the one before."""
+
+    _saver: BucketSaver | None = attrs.field(default=None, init=False)
+    _noted_at: float = attrs.field(default=0.0, init=False)
+    _noting: Lock = attrs.field(factory=Lock, init=False)
+
+    def run(self, now_ms: int, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
+        """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
+        base = self.folder.read_unfinished() or self.folder.read_newest()
+        self._begin(base, now_ms, keep_ms, is_new_cluster)
+        self.folder.mark_dirty()
+        self.progress.expect(sum(bucket.size for bucket in self.catalog.buckets))
+        try:
+            for bucket in self.catalog.buckets:
+                self._save(bucket)
+            # The cluster may have made a key for its first encrypted file meanwhile.
+            self._add_sealing_keys(self.link.read_catalog())
+        except BaseException:
+            with suppress(Failure):
+                self._note_progress()
+            raise
+        present = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
+        state = replace(self._state, buckets=tuple(filter(None, present)))
+        self.folder.write_state(state, is_finished=True)
+        return state
+
+    def _begin(
+        self, base: BackupState | None, now_ms: int, keep_ms: int | None, is_new_cluster: bool
+    ) -> None:
+        catalog, timing = self.catalog, self.link.timing
+        if base is not None:
+            self._buckets = {each.bucket.name: each for each in base.buckets}
+            if set(base.catalog.births).isdisjoint(catalog.births):
+                if not is_new_cluster:
+                    raise Failure(
+                        f"{self.folder.path} has the backup of another cluster, which was named "
+                        f"{base.catalog.cluster}. Nothing was changed. Give this cluster a folder "
+                        "of its own. If it was restored from there and has taken the other's "
+                        "place, add --new-cluster."
+                    )
+                self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
+        time_ms = max([now_ms, *(each + 1 for each in self.folder.list_states())])
+        # A shorter retention is stored only after pruning has applied it.
+        keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
+        self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
+        self._noted_at = timing.now()
+        if base is not None:
+            self._add_sealing_keys(base.catalog)  # A file that cannot be read keeps its old copy.
+
+    def _add_sealing_keys(self, other: Catalog) -> None:
+        own = self._state.catalog
+        keys = tuple(dict.fromkeys((*own.sealing_keys, *other.sealing_keys)))
+        self._state = replace(self._state, catalog=replace(own, sealing_keys=keys))
+
+    def _save(self, bucket: SavedBucket) -> None:
+        """Save a bucket. If that fails, it keeps what the backup has of it."""
+        self.progress.begin(bucket.name)
+        base = self._buckets.get(bucket.name)
+        if base is None or base.bucket.created_ms != bucket.created_ms:
+            base = BucketState(bucket)
+        indexes, damaged = pages.split_indexes(self.folder, base.indexes)
+        base = self._buckets[bucket.name] = replace(
+            base, indexes=indexes, position="" if damaged else base.position
+        )
+        try:
+            if bucket.document(RESTORING):
+                raise Failure("Its restore has not ended. Run `dynamo backup restore` again.")
+            position, changed = self._read_feed(bucket, base)
+            self._saver = BucketSaver(
+                self.link, self.folder, self.progress, bucket, indexes, changed
+            )
+            self._saver.save(partial(self._note_progress, NOTE_S))
+        except Failure as failure:
+            if failure.code == "no_such_bucket":
+                say(f"{bucket.name} was deleted during the backup.")
+                self._set(bucket.name, None)
+            elif failure.ends_all or failure.exit_code == NOT_ALLOWED:
+                raise
+            else:
+                self.progress.count("buckets", line=f"{bucket.name}: {failure.message}")
+                self._set(bucket.name, replace(self._so_far(base), problem=failure.message))
+            return
+        compared_ms = self._state.time_ms if changed is None else base.compared_ms
+        saved = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
+        self._set(bucket.name, saved)
+        totals = pages.add_up(self.folder, [saved])
+        say(f"{bucket.name}: {name_amount(totals.versions, totals.size)}")
+
+    def _set(self, name: str, saved: BucketState | None) -> None:
+        self._saver = None
+        if saved is None:
+            del self._buckets[name]
+        else:
+            self._buckets[name] = saved
+
+    def _read_feed(self, bucket: SavedBucket, base: BucketState) -> tuple[str, list[str] | None]:
+        """Return the present position, and the files that have changed, or None if not known."""
+        if bucket.versions < FEED_VERSIONS:
+            return "", None
+
+        def read(position: str) -> ChangedFiles:
+            wanted = ChangesWanted(bucket.name, bucket.id, position)
+            page: ChangedFiles = self.link.ask("changes", wanted, ChangedFiles)
+            return page
+
+        is_due = self.compares_all or self._state.time_ms > base.compared_ms + COMPARE_MS
+        # With other properties, a read may show other versions of a file that has not changed.
+        is_same = (base.bucket.id, base.bucket.properties) == (bucket.id, bucket.properties)
+        position, changed = base.position if is_same and not is_due else "", list[str]()
+        with suppress(Failure):
+            while position and len(changed) <= min(bucket.versions * CHANGES_SHARE, CHANGES_MAX):
+                page = read(position)
+                changed += page.keys
+                if page.is_complete:
+                    return page.position, sorted(changed)
+                position = page.position if page.has_more and page.keys else ""
+        with suppress(Failure):
+            return read("").position, None
+        return "", None
+
+    def _so_far(self, base: BucketState) -> BucketState:
+        """Return the bucket at work: the pages that are done, and then those that it had."""
+        done = () if self._saver is None else self._saver.write_indexes()
+        if not done or self._saver is None:
+            return base
+        return BucketState(self._saver.bucket, tuple(dict.fromkeys((*done, *base.indexes))))
+
+    def _note_progress(self, after_s: float = 0.0) -> None:
+        """Store how far this run has come, so that the next one need not read it again."""
+        with self._noting:
+            if self.link.timing.now() < self._noted_at + after_s:
+                return
+            buckets = dict(self._buckets)
+            if self._saver is not None:
+                name = self._saver.bucket.name
+                buckets[name] = self._so_far(buckets[name])
+            state = replace(self._state, buckets=tuple(buckets.values()))
+            self.folder.write_state(state, is_finished=False)
+            self._noted_at = self.link.timing.now()

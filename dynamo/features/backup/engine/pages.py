@@ -1,0 +1,149 @@
+"""The lists in a backup: indexes and pages (`dynamo.features.backup.rules.snapshots`)."""
+
+from __future__ import annotations
+
+import sqlite3
+import zlib
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.client.failure import Failure
+from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.rules.manifest import BundlePart, SavedRecord, StoredPiece
+from dynamo.features.backup.rules.snapshots import (
+    BackupState,
+    BucketState,
+    PageEntry,
+    StoredPage,
+    pieces_of,
+)
+
+_index = msgspec.msgpack.Decoder(list[PageEntry])
+_page = msgspec.msgpack.Decoder(StoredPage)
+_records = msgspec.msgpack.Decoder(list[SavedRecord])
+
+
+class SavedTotals(NamedTuple):
+    """The sums over pages."""
+
+    versions: int = 0
+    size: int = 0
+    gaps: int = 0
+
+
+def read_index(folder: BackupFolder, index: StoredPiece) -> list[PageEntry]:
+    """Return the pages in an index. Like all that reads here, it raises `PieceDamaged`."""
+    return _index.decode(folder.get(index))
+
+
+def write_index(folder: BackupFolder, pages: list[PageEntry]) -> StoredPiece:
+    """Store an index."""
+    return folder.put(msgspec.msgpack.encode(pages))
+
+
+def list_pages(
+    folder: BackupFolder, indexes: Iterable[StoredPiece]
+) -> Iterator[tuple[str, PageEntry]]:
+    """Yield the pages of a bucket, each with the name above which its records count."""
+    after = ""
+    for index in indexes:
+        for page in read_index(folder, index):
+            if page.last > after:
+                yield after, page
+                after = page.last
+
+
+def split_indexes(
+    folder: BackupFolder, indexes: Iterable[StoredPiece]
+) -> tuple[tuple[StoredPiece, ...], list[str]]:
+    """Return the indexes that are sound, and the files of the others."""
+    sound, damaged = [], []
+    for index in indexes:
+        try:
+            folder.get(index)
+            sound.append(index)
+        except PieceDamaged as error:
+            damaged.append(str(error))
+    return tuple(sound), damaged
+
+
+def add_up(folder: BackupFolder, buckets: Iterable[BucketState]) -> SavedTotals:
+    """Return how much these buckets have, as far as their indexes are sound."""
+    versions = size = gaps = 0
+    for bucket in buckets:
+        for _, page in list_pages(folder, split_indexes(folder, bucket.indexes)[0]):
+            versions, size, gaps = versions + page.versions, size + page.size, gaps + page.gaps
+    return SavedTotals(versions, size, gaps)
+
+
+def is_complete(folder: BackupFolder, snapshot: BackupState) -> bool:
+    """Return True if the run could read every bucket and file. Raises `PieceDamaged`."""
+    return not any(
+        bucket.problem or any(page.gaps for _, page in list_pages(folder, bucket.indexes))
+        for bucket in snapshot.buckets
+    )
+
+
+def read_needs(folder: BackupFolder, page: PageEntry) -> list[StoredPiece]:
+    """Return the blobs that have the contents of a page."""
+    return _page.decode(folder.get(page.piece)).needs
+
+
+def read_page(folder: BackupFolder, page: PageEntry, after: str) -> list[SavedRecord]:
+    """Return the records of a page whose names are above `after`."""
+    records = _records.decode(zlib.decompress(_page.decode(folder.get(page.piece)).records))
+    return records if records[0].name > after else [r for r in records if r.name > after]
+
+
+def write_page(folder: BackupFolder, records: list[SavedRecord]) -> PageEntry:
+    """Store records. The bodies that they bring go into a new bundle."""
+    if bodies := [version.body for each in records for version in each.versions if version.body]:
+        records = list(_bundled(records, folder.put(b"".join(bodies))))
+    stored = StoredPage(pieces_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
+    return PageEntry(
+        last=records[-1].name,
+        piece=folder.put(msgspec.msgpack.encode(stored)),
+        versions=sum(len(record.versions) for record in records),
+        size=sum(record.size for record in records),
+        gaps=sum(bool(record.problem) for record in records),
+    )
+
+
+def _bundled(records: list[SavedRecord], bundle: StoredPiece) -> Iterator[SavedRecord]:
+    stop = 0
+    for record in records:
+        versions = []
+        for version in record.versions:
+            start, stop = stop, stop + len(version.body)
+            part = BundlePart(bundle, start, stop) if version.body else version.bundled
+            versions.append(replace(version, body=b"", bundled=part))
+        yield replace(record, versions=tuple(versions))
+
+
+class NameSet:
+    """The names of blobs, in a temporary file. There may be more than fit into memory."""
+
+    def __init__(self) -> None:
+        self._db = sqlite3.connect("")
+        self._db.execute("CREATE TABLE names (name BLOB PRIMARY KEY) WITHOUT ROWID")
+
+    def add(self, name: str) -> bool:
+        """Add a name. Return True if it is new."""
+        return self._execute("INSERT OR IGNORE INTO names VALUES (?)", name).rowcount == 1
+
+    def __contains__(self, name: str) -> bool:
+        return self._execute("SELECT 1 FROM names WHERE name = ?", name).fetchone() is not None
+
+    def _execute(self, statement: str, name: str) -> sqlite3.Cursor:
+        try:
+            return self._db.execute(statement, (bytes.fromhex(name),))
+        except sqlite3.Error as error:
+            text = f"A temporary file cannot be written: {error}. Set TMPDIR to another disk."
+            raise Failure(text) from None
+
+    def close(self) -> None:
+        """Delete the file."""
+        self._db.close()

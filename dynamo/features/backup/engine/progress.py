@@ -1,0 +1,89 @@
+"""The bar of `dynamo backup`, and its lines about single files."""
+
+from __future__ import annotations
+
+from collections import Counter
+from threading import Lock
+
+import click
+
+from dynamo.client.terminal import Bar
+from dynamo.features.backup.rules.manifest import SavedRecord
+from dynamo.kernel.model.formats.versions import NULL
+from dynamo.text.phrases import moment, names, printable, spoken_count, spoken_size
+from dynamo.text.timestamps import timestamp
+
+NAMED_MAX = 100
+"""Files that are named for the same reason."""
+
+
+class BackupProgress:
+    """Counts what is done. Several threads may use it."""
+
+    def __init__(self, bar: Bar) -> None:
+        self._bar, self._lock = bar, Lock()
+        self.counts = Counter[str]()
+
+    def begin(self, text: str) -> None:
+        """Show what is going on."""
+        with self._lock:
+            self._bar.show(text)
+
+    def expect(self, size: int) -> None:
+        """Begin to count bytes, of which there will be about so many."""
+        self._bar.done, self._bar.total = 0, size
+
+    def advance(self, size: int) -> None:
+        """Count bytes as done."""
+        with self._lock:
+            done = self._bar.done + size
+            self._bar.show(done=done, total=max(done, self._bar.total or 0))
+
+    def count(self, kind: str, number: int = 1, line: str = "") -> None:
+        """Count things of a kind, and print the line for the first ones."""
+        with self._lock:
+            self.counts[kind] += number
+            self.counts[f"{kind} lines"] += bool(line)
+            if line and self.counts[f"{kind} lines"] <= NAMED_MAX:
+                say(line)
+            elif line and self.counts[f"{kind} lines"] == NAMED_MAX + 1:
+                say("Further ones like these are only counted.")
+
+
+class Warnings:
+    """Prints warnings to stderr, and collects them for the output of --json."""
+
+    def __init__(self) -> None:
+        self.texts: list[str] = []
+
+    def add(self, text: str) -> None:
+        """Print a warning, unless it is a repetition."""
+        if text not in self.texts:
+            self.texts.append(text)
+            say(f"Warning: {text}")
+
+
+def say(text: str) -> None:
+    """Print a sentence that may have names from anybody."""
+    click.echo(printable(text), err=True)
+
+
+def name_record(bucket: str, record: SavedRecord) -> str:
+    """Return the name of a file for a sentence."""
+    version = "" if record.version_id == NULL else f" (version {record.version_id})"
+    return f"{bucket}/{record.key}{version}"
+
+
+def name_time(time_ms: int, now: float) -> str:
+    """Return the time of a snapshot as `--as-of` takes it."""
+    return moment(timestamp(time_ms), now, with_seconds=True)
+
+
+def name_counts(counts: Counter[str], **nouns: str) -> str:
+    """Return the counts of some kinds in words, such as "2 files and 1 bucket", or ""."""
+    return names([spoken_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
+
+
+def name_amount(versions: int, size: int) -> str:
+    """Return how much a bucket or a backup has. Each version and sibling counts as a file."""
+    return f"{spoken_count(versions, 'file')}, {spoken_size(size)}"

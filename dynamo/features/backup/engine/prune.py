@@ -1,0 +1,153 @@
+"""Deletes expired snapshots and unreferenced blobs, by mark and sweep.
+
+The caller holds the writers' lock, so no backup starts to reference a blob in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, suppress
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.client.failure import TRY_LATER, Failure
+from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine.check import require_intact
+from dynamo.features.backup.engine.progress import Warnings, name_time, say
+from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.rules import retention
+from dynamo.features.backup.rules.manifest import StoredPiece
+from dynamo.features.backup.rules.retention import SnapshotUsage
+from dynamo.features.backup.rules.snapshots import BackupState
+from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
+
+
+class PrunePlan(NamedTuple):
+    """What pruning would delete, in words."""
+
+    summary: str
+    concern: str
+    """Why that is much more than a regular run deletes, or ""."""
+
+
+@attrs.define(eq=False)
+class Pruner:
+    """Prunes one backup. Its methods raise `Failure` if they cannot delete safely."""
+
+    folder: BackupFolder
+    now_ms: int
+    warnings: Warnings = attrs.field(factory=Warnings)
+    pruned: int = 0
+    freed: int = 0
+
+    def is_due(self, keep_ms: int) -> bool:
+        """Return True if a regular run should prune now."""
+        expired = retention.find_expired(self.folder.list_states(), keep_ms, self.now_ms)
+        return retention.is_batch_due(expired, keep_ms, self.now_ms)
+
+    def collect_garbage(self) -> None:
+        """Delete the blobs that no snapshot references, and the checkpoint of a failed run."""
+        with closing(_References(self.folder)) as references:
+            references.keep(self.folder.list_states())
+            self._sweep((), references)
+
+    def prune(self, keep_ms: int, usual_keep_ms: int, approve: Callable[[PrunePlan], bool]) -> None:
+        """Delete the expired snapshots, if `approve` agrees. Then also collect garbage."""
+        times = self.folder.list_states()
+        incomplete = {each for each in times if not self._is_complete(each)}
+        expired = retention.find_expired(times, keep_ms, self.now_ms, incomplete)
+        if not expired:
+            return
+        with closing(_References(self.folder)) as references:
+            kept = references.keep([each for each in times if each not in expired])
+            require_intact(self.folder, max(set(times) - incomplete, default=times[-1]))
+            usual = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
+            if len(expired) > len(usual):
+                timing = f"The retention has been {spoken_time(usual_keep_ms / 1000)} so far."
+            else:
+                timing = retention.explain_unusual_timing(times, expired, keep_ms, self.now_ms)
+            loss = retention.explain_unusual_loss(references.measure(expired), kept)
+            summary = (
+                f"A retention of {spoken_time(keep_ms / 1000)} deletes {len(expired)} of "
+                f"{len(times)} snapshots, up to {name_time(max(expired), self.now_ms / 1000)}."
+            )
+            if approve(PrunePlan(summary, f"{timing} {loss}".strip())):
+                self._sweep(expired, references)
+
+    def _is_complete(self, time_ms: int) -> bool:
+        try:
+            return pages.is_complete(self.folder, self.folder.read_state(time_ms))
+        except PieceDamaged as error:
+            self.warnings.add(f"{error} is damaged. Run `dynamo backup check`.")
+            return False
+
+    def _sweep(self, expired: Collection[int], references: _References) -> None:
+        freed = 0
+        with self.folder.without_readers() as is_alone:
+            if not is_alone:
+                text = "Nothing was pruned, because a check or a restore is running."
+                raise Failure(text, TRY_LATER)
+            self.folder.delete_states(expired)
+            self.pruned += len(expired)
+            for name, size in self.folder.list_pieces():
+                if name not in references.kept:
+                    self.folder.delete_piece(name)
+                    freed += size
+            self.folder.mark_clean()
+        self.freed += freed
+        if expired:
+            say(f"Pruned {spoken_count(len(expired), 'snapshot')}, freeing {spoken_size(freed)}.")
+        elif freed:
+            say(f"Deleted {spoken_size(freed)} that failed runs had left behind.")
+
+
+class _References:
+    """The blobs that snapshots reference. Shared indexes and pages are read only once."""
+
+    def __init__(self, folder: BackupFolder) -> None:
+        self._folder, self._content_size = folder, 0
+        self.kept, self._expired, self._visited = (pages.NameSet() for _ in range(3))
+
+    def close(self) -> None:
+        for names in (self.kept, self._expired, self._visited):
+            names.close()
+
+    def keep(self, times: Collection[int]) -> list[SnapshotUsage]:
+        """Add the blobs of these snapshots to `kept`. Return their usage, newest first."""
+        try:
+            return [self._mark(each, self.kept) for each in sorted(times, reverse=True)]
+        except PieceDamaged as error:
+            raise Failure(
+                f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
+            ) from None
+
+    def measure(self, times: Collection[int]) -> list[SnapshotUsage]:
+        """Return the usage of the expired snapshots that are readable. Call `keep` first."""
+        usages = []
+        for each in sorted(times, reverse=True):
+            with suppress(PieceDamaged):
+                usages.append(self._mark(each, self._expired))
+        return usages
+
+    def _mark(self, time_ms: int, marked: pages.NameSet) -> SnapshotUsage:
+        snapshot, size = self._folder.read_state(time_ms), 0
+        for blob, is_content in self._walk(snapshot):
+            name = self._folder.file_of(blob)
+            if name not in self.kept and marked.add(name) and is_content:
+                size += blob.size
+        self._content_size += size
+        totals = pages.add_up(self._folder, snapshot.buckets)
+        # The totals count duplicate content repeatedly.
+        return SnapshotUsage(totals.versions, min(totals.size, self._content_size), size)
+
+    def _walk(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
+        """Yield the blobs below unvisited indexes and pages, with True for file content."""
+        folder = self._folder
+        for index in (each for bucket in snapshot.buckets for each in bucket.indexes):
+            if self._visited.add(folder.file_of(index)):
+                yield index, False
+                for page in pages.read_index(folder, index):
+                    if self._visited.add(folder.file_of(page.piece)):
+                        yield page.piece, False
+                        yield from ((blob, True) for blob in pages.read_needs(folder, page))

@@ -1,0 +1,416 @@
+"""The files of a backup (docs/internals/features/backup.md).
+
+Files are written atomically. A snapshot is written last, when all its blobs are on the disk.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import re
+import secrets
+import shlex
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+from blake3 import blake3
+
+from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, TRY_LATER, WRONG_USE, Failure
+from dynamo.features.backup.rules import cipher
+from dynamo.features.backup.rules.manifest import StoredPiece
+from dynamo.features.backup.rules.snapshots import BackupState, name_state, time_of_state
+from dynamo.runtime.atomic_file import is_leftover, replace_file, sync_directory
+
+HEADERS = ("backup.json", "backup.json.copy")
+PIECES, STATES, DAMAGED, TEMPORARY = "pieces", "states", "damaged", "tmp"
+WRITERS, READERS = "writers.lock", "readers.lock"
+UNFINISHED, DIRTY = "unfinished", "dirty"
+DROPPED = ".dropped"
+"""The suffix of a snapshot that release 0.4 was pruning when it was interrupted."""
+
+DISK_FULL = "backup_disk_full"
+"""The code of the `Failure` for a full disk or an exceeded quota."""
+
+FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
+
+_OF_EMPTY = {
+    "lost+found",
+    "@eaDir",
+    "#recycle",
+    "#snapshot",
+    ".DS_Store",
+    TEMPORARY,
+    WRITERS,
+    READERS,
+}
+"""The names that a folder without a backup may have."""
+
+AskPassphrase = Callable[[bool], str]
+"""Returns the passphrase. Its argument is True for a new backup."""
+
+
+class PieceDamaged(Exception):
+    """A file of a backup that is missing, or is not as it was written. The text has its name."""
+
+
+class BackupFolder:
+    """An open backup. Several threads may use it."""
+
+    def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
+        self.path, self._cipher = path, keys
+        self.added = 0
+        """The bytes of the blobs that were written."""
+
+        self.damaged = set(_list(path / DAMAGED))
+        """The names of the blobs that were found damaged."""
+
+    def file_of(self, piece: StoredPiece) -> str:
+        """Return the name of a blob's file."""
+        return self._cipher.name(piece.digest)
+
+    def _place(self, name: str) -> str:
+        return f"{self.path}/{PIECES}/{name[:2]}/{name}"
+
+    def has(self, piece: StoredPiece) -> bool:
+        """Return True if a blob is there in its whole length, and is not known to be damaged."""
+        name = self.file_of(piece)
+        try:
+            size = os.stat(self._place(name)).st_size
+        except OSError:
+            return False
+        return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged
+
+    def put(self, data: bytes) -> StoredPiece:
+        """Store a blob, unless it is there."""
+        piece = StoredPiece(blake3(data).digest(), len(data))
+        if not self.has(piece):
+            name = self.file_of(piece)
+            _write(self.path, Path(self._place(name)), self._cipher.seal(data, name))
+            self.added += len(data)
+            self._mark(name, is_damaged=False)
+        return piece
+
+    def get(self, piece: StoredPiece) -> bytes:
+        """Return the content of a blob. Raises `PieceDamaged`."""
+        return self.read_piece(self.file_of(piece))
+
+    def read_piece(self, name: str) -> bytes:
+        """Return the content of the blob in a file, and remember if it is damaged."""
+        data = self._cipher.open(_read(Path(self._place(name))), name)
+        if data is not None and self._cipher.name(blake3(data).digest()) != name:
+            data = None
+        self._mark(name, is_damaged=data is None)
+        if data is None:
+            raise PieceDamaged(f"{PIECES}/{name[:2]}/{name}")
+        return data
+
+    def _mark(self, name: str, *, is_damaged: bool) -> None:
+        """Note if the next backup has to rewrite a blob. The blob itself stays."""
+        if is_damaged == (name in self.damaged):
+            return
+        mark = self.path / DAMAGED / name
+        with suppress(OSError):  # The folder may be mounted for reading only.
+            if is_damaged:
+                self.damaged.add(name)
+                mark.parent.mkdir(exist_ok=True)
+                mark.touch()
+            else:
+                self.damaged.discard(name)
+                mark.unlink()
+
+    def list_pieces(self) -> Iterator[tuple[str, int]]:
+        """Yield the name and the size of each file of a blob."""
+        for first in range(256):
+            for name in _list(self.path / PIECES / f"{first:02x}"):
+                if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{first:02x}"):
+                    try:
+                        size = os.stat(self._place(name)).st_size
+                    except OSError:
+                        size = 0  # A check must still try to read it.
+                    yield name, size
+
+    def delete_piece(self, name: str) -> None:
+        """Delete a blob that no snapshot references."""
+        os.unlink(self._place(name))
+        self._mark(name, is_damaged=False)
+
+    def list_states(self) -> list[int]:
+        """Return the times of all snapshots, the oldest first."""
+        times = map(time_of_state, _list(self.path / STATES))
+        return sorted(time_ms for time_ms in times if time_ms is not None)
+
+    def read_state(self, time_ms: int) -> BackupState:
+        """Return a snapshot. Raises `PieceDamaged`."""
+        name = f"{STATES}/{name_state(time_ms)}"
+        state = self._read_state(name)
+        # Encryption authenticates the content only, so the name has to be checked against it.
+        if state.time_ms != time_ms or state.is_checkpoint:
+            raise PieceDamaged(name)
+        return state
+
+    def read_newest(self) -> BackupState | None:
+        """Return the newest readable snapshot, or None."""
+        for time_ms in reversed(self.list_states()):
+            with suppress(PieceDamaged):
+                return self.read_state(time_ms)
+        return None
+
+    def read_unfinished(self) -> BackupState | None:
+        """Return the checkpoint of an unfinished run, or None."""
+        try:
+            return self._read_state(UNFINISHED)
+        except PieceDamaged:
+            return None
+
+    def _read_state(self, name: str) -> BackupState:
+        data = self._cipher.open(_read(self.path / name), "state")
+        if data is None:
+            raise PieceDamaged(name)
+        return msgspec.msgpack.decode(data, type=BackupState)
+
+    def write_state(self, state: BackupState, *, is_finished: bool) -> None:
+        """Store the result of a run, or a checkpoint."""
+        name = f"{STATES}/{name_state(state.time_ms)}" if is_finished else UNFINISHED
+        state = msgspec.structs.replace(state, is_checkpoint=not is_finished)
+        sealed = self._cipher.seal(msgspec.msgpack.encode(state), "state")
+        with _writing(self.path):
+            # A run that was killed may have left blobs whose names are not on the disk yet.
+            for first in _list(self.path / PIECES):
+                if re.fullmatch("[0-9a-f]{2}", first):
+                    _sync(self.path / PIECES / first)
+            _sync(self.path / PIECES)
+            _write(self.path, self.path / name, sealed)
+            _sync(self.path / STATES)
+            _sync(self.path)
+            if is_finished:
+                (self.path / UNFINISHED).unlink(missing_ok=True)
+
+    def is_dirty(self) -> bool:
+        """Return True if an interrupted run may have left unreferenced blobs."""
+        has_dropped = any(name.endswith(DROPPED) for name in _list(self.path / STATES))
+        return has_dropped or not {DIRTY, UNFINISHED}.isdisjoint(_list(self.path))
+
+    def mark_dirty(self) -> None:
+        """Make the next run collect garbage, unless `mark_clean` follows."""
+        with _writing(self.path):
+            (self.path / DIRTY).touch()
+
+    def mark_clean(self) -> None:
+        """Record that there is no garbage to collect."""
+        with _writing(self.path):
+            for file in (*(self.path / STATES).glob(f"*{DROPPED}"), self.path / DIRTY):
+                file.unlink(missing_ok=True)
+
+    def delete_states(self, times: Iterable[int]) -> None:
+        """Durably delete snapshots and the checkpoint, which must precede deleting their blobs."""
+        with suppress(Failure):  # Pruning has to work on a full disk.
+            self.mark_dirty()
+        with _writing(self.path):
+            (self.path / UNFINISHED).unlink(missing_ok=True)
+            for time_ms in times:
+                (self.path / STATES / name_state(time_ms)).unlink()
+            _sync(self.path / STATES)
+            _sync(self.path)
+
+    @contextmanager
+    def without_readers(self) -> Iterator[bool]:
+        """Yield True and keep checks and restores waiting, or yield False if one is running."""
+        with _writing(self.path), open(self.path / READERS, "ab") as lock:
+            yield _try_lock(lock.fileno())
+
+    def damaged_headers(self) -> list[str]:
+        """Return the names of the copies of the header that are missing or damaged."""
+        return [name for name in HEADERS if name not in _read_headers(self.path)]
+
+
+@contextmanager
+def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+    """Yield a backup, from which nothing is deleted meanwhile."""
+    keys = _unlock(path, ask)
+    # A copy of the folder may lack this file, and its disk may take no writes.
+    with open(
+        path / READERS if (path / READERS).exists() else path / min(_read_headers(path))
+    ) as lock:
+        with suppress(OSError):
+            fcntl.flock(lock, fcntl.LOCK_SH)
+        yield BackupFolder(path, keys)
+
+
+@contextmanager
+def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+    """Yield a backup that nobody else writes meanwhile. Begin one in an empty or a new folder."""
+    if not _has_header(path):
+        _require_new_place(path)
+    with _as_only_writer(path):
+        with _writing(path):
+            keys = _prepare(path, ask)
+        yield BackupFolder(path, keys)
+
+
+@contextmanager
+def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupFolder]:
+    """Yield an existing backup that nobody else writes meanwhile. This needs no free space."""
+    keys = _unlock(path, ask)
+    with _as_only_writer(path):
+        yield BackupFolder(path, keys)
+
+
+@contextmanager
+def _as_only_writer(path: Path) -> Iterator[None]:
+    """Hold the writers' lock, and delete the temporary files of killed runs."""
+    with _writing(path):
+        path.mkdir(mode=0o700, exist_ok=True)
+        (path / READERS).touch()
+        lock = open(path / WRITERS, "ab")  # noqa: SIM115
+    with lock:
+        with _writing(path):
+            if not _try_lock(lock.fileno()):
+                text = f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
+                raise Failure(text, TRY_LATER)
+            for name in _list(path / TEMPORARY):
+                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # From 0.4, or later.
+                    (path / TEMPORARY / name).unlink()
+        yield
+
+
+def _require_new_place(path: Path) -> None:
+    """Raise `Failure` unless a new backup may begin in a folder."""
+    whole = path.resolve()
+    if not whole.parent.is_dir():
+        raise Failure(f"There is no folder {path.parent}. Is its disk mounted?", NOT_THERE)
+    for point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
+        if whole.is_relative_to(point) and not os.path.ismount(point):
+            text = f"The disk for {point} is not mounted. Mount it, so that no other one fills up."
+            raise Failure(text, NOT_THERE)
+    if others := set(_list(path)) - _OF_EMPTY:
+        if PIECES in others:
+            raise _without_header(path)
+        raise Failure(
+            f"{path} has other files, such as {min(others)!r}. Use an empty or a new directory.",
+            WRONG_USE,
+        )
+
+
+def _list_mount_points(table: Path) -> set[str]:
+    try:
+        rows = map(str.split, table.read_text(errors="replace").splitlines())
+    except OSError:
+        return set()
+    points = (row[1] for row in rows if len(row) > 1 and not row[0].startswith("#"))
+    return {point.replace("\\040", " ") for point in points if point.startswith("/")}
+
+
+def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
+    """Return the keys of a backup, when it has its folders and both copies of its header."""
+    sound = _read_headers(path)
+    if _has_header(path):
+        keys, header = _unlock(path, ask), _read(path / min(sound, default=""))
+    else:
+        header, keys = cipher.make_header(ask(True), secrets.token_bytes)
+    (path / TEMPORARY).mkdir(exist_ok=True)
+    for name in HEADERS:
+        if name not in sound:
+            _write(path, path / name, header)
+    for name in (PIECES, STATES):
+        (path / name).mkdir(exist_ok=True)
+    _sync(path)
+    return keys
+
+
+def _has_header(path: Path) -> bool:
+    return any((path / name).exists() for name in HEADERS)
+
+
+def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
+    """Return the copies of the header that are sound, by name."""
+    found, newer = {}, None
+    for name in HEADERS:
+        try:
+            if (header := cipher.read_header(_read(path / name))) is not None:
+                found[name] = header
+        except cipher.NewerFormat as error:
+            newer = error
+    if newer is not None and not found:
+        raise Failure(
+            f"The backup in {path} has format {newer}, and this release reads formats up to "
+            f"{cipher.FORMAT}. Install a later release."
+        )
+    return found
+
+
+def _unlock(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
+    if not _has_header(path):
+        raise Failure(f"{path} has no backup. Is its disk mounted?", NOT_THERE)
+    header = next(iter(_read_headers(path).values()), None)
+    if header is None:
+        raise _without_header(path)
+    keys = cipher.unlock(header, ask(False), secrets.token_bytes)
+    if keys is None:
+        raise Failure(f"This is not the passphrase of the backup in {path}.", NOT_ALLOWED)
+    return keys
+
+
+def _without_header(path: Path) -> Failure:
+    return Failure(
+        f"{path / HEADERS[0]} and its copy are missing, damaged or not readable for this user. "
+        "Nothing in the backup opens without one of them. The file from any copy of the folder "
+        "will do."
+    )
+
+
+def _list(folder: Path) -> list[str]:
+    try:
+        return os.listdir(folder)
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise Failure(f"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
+
+
+def _read(file: Path) -> bytes:
+    """Return the content of a file, or nothing if it is missing or the disk cannot read it."""
+    try:
+        return file.read_bytes()
+    except PermissionError:
+        raise Failure(f"This user may not read {file}.", NOT_ALLOWED, ends_all=True) from None
+    except OSError:
+        return b""
+
+
+def _write(root: Path, file: Path, data: bytes) -> None:
+    with _writing(root):
+        file.parent.mkdir(exist_ok=True)
+        replace_file(file, data, mode=None, temporary_dir=root / TEMPORARY, sync_parent=False)
+
+
+def _sync(folder: Path) -> None:
+    sync_directory(folder, if_supported=True)
+
+
+def _try_lock(handle: int) -> bool:
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextmanager
+def _writing(root: Path) -> Iterator[None]:
+    """Turn an error of the disk into a `Failure` that ends the run."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            text = f"{error.filename or root} cannot be written: {error.strerror}."
+            raise Failure(f"{text} Earlier snapshots are intact.", ends_all=True) from None
+        raise Failure(
+            f"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
+            "space, and run the command again. To delete old snapshots, use "
+            f"`dynamo backup prune {shlex.quote(str(root))}`, if necessary with a shorter --keep.",
+            code=DISK_FULL,
+            ends_all=True,
+        ) from None

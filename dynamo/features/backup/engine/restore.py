@@ -1,0 +1,234 @@
+"""Restores the buckets of a snapshot: `dynamo backup restore`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import takewhile
+from shlex import quote
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.terminal import Bar
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.backup.engine import pages
+from dynamo.features.backup.engine.bucket_restore import BucketSender
+from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.progress import BackupProgress, say
+from dynamo.features.backup.engine.restore_access import AccessRestore, warn
+from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.permissions.settings import with_settings
+from dynamo.features.backup.rules import protocol, restoring
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
+from dynamo.features.backup.rules.protocol import OfBucket
+from dynamo.features.backup.rules.snapshots import BucketState
+from dynamo.features.backup.rules.visibility import find_obstacles
+from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.kernel.model.formats.versions import VERSIONING
+from dynamo.text.phrases import names, spoken_count
+from dynamo.text.timestamps import timestamp
+
+_ACTS = dict(zip(restoring.ACTIVE, ("lifecycle rules", "webhooks", "mirrors"), strict=True))
+_OBSTACLES = {
+    "marker": ("hidden", "A newer delete marker hides it."),
+    "version": ("hidden", "A newer version is current."),
+    "lifecycle": ("expired", "It has expired, so a lifecycle rule will delete it."),
+}
+
+
+@attrs.frozen(kw_only=True)
+class RestoreOptions:
+    """The choices of the user."""
+
+    bucket: str = ""
+    """The only bucket to restore. With "", all are, and the access keys too."""
+
+    prefix: str = ""
+    new_name: str = ""
+    overwrites: bool = False
+    is_passive: bool = False
+    is_dry_run: bool = False
+
+
+@attrs.define(eq=False)
+class RestoreRun:
+    """Restores a snapshot into a cluster."""
+
+    link: ClusterLink
+    snapshots: Snapshots
+    cluster: Catalog
+    """The cluster before the restore."""
+
+    options: RestoreOptions
+    access: AccessRestore = attrs.field(init=False)
+    progress: BackupProgress = attrs.field(init=False)
+    _there: dict[str, SavedBucket] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._there = {bucket.name: bucket for bucket in self.cluster.buckets}
+        self.access = AccessRestore(
+            self.link,
+            self.snapshots.history,
+            self.cluster,
+            is_whole=not self.options.bucket,
+            is_dry_run=self.options.is_dry_run,
+        )
+
+    def list_new_buckets(self) -> list[SavedBucket]:
+        """Return the buckets that the restore has to create."""
+        return [wanted for _, wanted in self._choose() if self._find(wanted) is None]
+
+    def list_empty_namesakes(self) -> list[str]:
+        """Return the empty buckets that have the name of a saved one, and must be replaced."""
+        return [
+            wanted.name
+            for wanted in self.list_new_buckets()
+            if (other := self._there.get(wanted.name))
+            if next(self.link.list_records(other, "", None), None) is None
+        ]
+
+    def list_heirs(self) -> list[str]:
+        """Return the keys that would gain access by having the id of a saved key."""
+        new = (saved for saved, wanted in self._choose() if self._find(wanted) is None)
+        return sorted({key for saved in new for key in self.access.list_heirs(saved.bucket)})
+
+    def count_overwritten(self) -> int:
+        """Name the files that `--overwrite` would replace, and return their number."""
+        with Bar(self.link.timing, in_bytes=True) as bar:
+            self.progress = BackupProgress(bar)
+            for saved, wanted in self._choose():
+                if (target := self._find(wanted)) is not None:
+                    with self._reporting(wanted.name):
+                        _require_fit(wanted, target)
+                        sender = self._make_sender(saved, target)
+                        attrs.evolve(sender, is_dry_run=True, verifies=False).send()
+        return self.progress.counts["overwritten"]
+
+    def run(self, replaced: Sequence[str]) -> Counter[str]:
+        """Restore everything, and return the counts of `BucketSender` and `AccessRestore`.
+
+        `replaced` are the empty namesakes. Raises `Failure`.
+        """
+        chosen, folder = self._choose(), self.snapshots.folder
+        with Bar(self.link.timing, in_bytes=True) as bar:
+            self.progress = self.access.progress = BackupProgress(bar)
+            self.progress.expect(pages.add_up(folder, [saved for saved, _ in chosen]).size)
+            self.access.restore_keys()
+            for saved, wanted in chosen:
+                with self._reporting(wanted.name):
+                    self._restore_bucket(saved, wanted, wanted.name in replaced)
+        return self.progress.counts
+
+    @contextmanager
+    def _reporting(self, name: str) -> Iterator[None]:
+        """Report the failure of one bucket, so that the others are still restored."""
+        self.progress.begin(name)
+        try:
+            yield
+        except PolicyError as error:
+            self.progress.count("buckets", line=f"{name}: Its policy cannot be restored. {error}")
+        except Failure as failure:
+            is_final = failure.ends_all and failure.code != "no_such_bucket"
+            if is_final or failure.exit_code == NOT_ALLOWED:
+                raise
+            self.progress.count("buckets", line=f"{name}: {failure.message}")
+
+    def _find(self, bucket: SavedBucket) -> SavedBucket | None:
+        """Return the bucket of this name in the cluster, unless that is an unrelated one."""
+        there = self._there.get(bucket.name)
+        return there if there is not None and there.created_ms == bucket.created_ms else None
+
+    def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
+        """Return the buckets to restore, each also with its name and owner in the cluster."""
+        first_key, chosen = self.snapshots.chosen.catalog.first_key, []
+        for saved in self.snapshots.chosen.buckets:
+            if self.options.bucket in ("", saved.bucket.name):
+                wanted = restoring.renamed(saved.bucket, self.options.new_name or saved.bucket.name)
+                if first_key != self.cluster.first_key:
+                    wanted = restoring.with_owner(wanted, first_key)
+                chosen.append((saved, wanted))
+        return chosen
+
+    def _make_sender(self, saved: BucketState, target: SavedBucket | None) -> BucketSender:
+        options = self.options
+        original = self._find(saved.bucket) if options.new_name else None
+        flags = options.prefix, options.overwrites, options.is_dry_run, True
+        return BucketSender(
+            self.link, self.snapshots, self.progress, saved, target, original, *flags
+        )
+
+    def _restore_bucket(self, saved: BucketState, wanted: SavedBucket, replaces: bool) -> None:
+        options, counts = self.options, self.progress.counts
+        target = None if replaces else self._there.get(wanted.name)
+        if target is not None:
+            _require_fit(wanted, target)
+        settings, origin = self.access.plan_settings(saved.bucket, wanted.name, target)
+        wanted = with_settings(wanted, settings)
+        if target is None and not options.is_dry_run:
+            request = protocol.BucketToRestore(replace(wanted, entries=()), replaces)
+            target = self.link.ask("buckets", request, SavedBucket)
+        planned = target or replace(wanted, id=b"dry run")
+        self.access.restore_bucket(saved.bucket, planned, settings, origin)
+        is_new = target is None or bool(target.document(restoring.RESTORING))
+        if is_new:
+            self.access.restore_targets(wanted.entries, OfBucket(planned.name, planned.id))
+        elif differing := restoring.other_settings(wanted, planned):
+            say(f"{wanted.name} keeps its current settings. These differ: {names(differing)}.")
+        before = counts.copy()
+        self._make_sender(saved, target).send()
+        lifecycle = target.document(LIFECYCLE) if target else ""
+        if is_new and not options.is_passive:
+            lifecycle = lifecycle or wanted.document(LIFECYCLE)
+        if lifecycle or planned.document(VERSIONING):
+            self._check_visibility(saved, wanted.name, target, lifecycle)
+        if target is None or options.is_dry_run:
+            return
+        restored = counts["restored"] - before["restored"]
+        say(f"{wanted.name}: {spoken_count(restored, 'file')} restored")
+        if restored and target.document(LIFECYCLE):
+            say(f"{wanted.name} has lifecycle rules, which may delete old files again.")
+        if is_new and counts["failed"] == before["failed"]:
+            self._finish(wanted, target)
+
+    def _check_visibility(
+        self, saved: BucketState, name: str, target: SavedBucket | None, lifecycle: str
+    ) -> None:
+        prefix, has_hidden = self.options.prefix, False
+        listed = self.link.list_records(target, prefix[:-1], None) if target else ()
+        held = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listed)
+        records = self.snapshots.list_records(saved.indexes, prefix)
+        for key, obstacle in find_obstacles(records, held, lifecycle, self.cluster.now_ms):
+            kind, reason = _OBSTACLES[obstacle]
+            self.progress.count(kind, line=f"{name}/{key}: {reason}")
+            has_hidden |= kind == "hidden"
+        if has_hidden:
+            path = f"{name}/{prefix}"
+            if prefix and not prefix.endswith("/") and key != prefix:
+                path = path.rpartition("/")[0] + "/"
+            warn(
+                f"To make the saved versions in {path} current, run: dynamo restore {quote(path)} "
+                f"--as-of {timestamp(self.snapshots.chosen.time_ms)}"
+            )
+
+    def _finish(self, wanted: SavedBucket, target: SavedBucket) -> None:
+        active = {name: text for name in restoring.ACTIVE if (text := wanted.document(name))}
+        request = protocol.BucketToFinish(target.name, target.id, active)
+        is_passive = self.options.is_passive
+        self.link.ask("finish", replace(request, documents={}) if is_passive else request)
+        if active:
+            what = names([_ACTS[name] for name in active])
+            say(
+                f"{wanted.name}: Its {what} {'are left out' if is_passive else 'work from now on'}."
+            )
+
+
+def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
+    """Raise `Failure` unless the files of a saved bucket may go into one that exists."""
+    advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
+    if there.created_ms != wanted.created_ms:
+        raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
+    if lacking := restoring.lacking_settings(wanted, there):
+        raise Failure(f"The saved files need {names(lacking)}, which it lacks. {advice}")

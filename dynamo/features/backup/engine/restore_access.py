@@ -1,0 +1,391 @@
+"""Restores keys, grants and access settings, and reports how they differ from the snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial, reduce
+
+from msgspec.structs import replace
+
+from dynamo.client import session
+from dynamo.client.failure import Failure
+from dynamo.features.access.rules.entries import (
+    ALL_BUCKETS,
+    Right,
+    decode_key,
+    key_entry_name,
+    key_id_of,
+    right_of,
+)
+from dynamo.features.backup.engine.cluster_client import ClusterLink
+from dynamo.features.backup.engine.progress import BackupProgress, say
+from dynamo.features.backup.permissions import settings
+from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
+from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex, name_in
+from dynamo.features.backup.permissions.keys import KeyPlan, plan_key, secret_of
+from dynamo.features.backup.permissions.statements import Statement, confine_key
+from dynamo.features.backup.permissions.stored import (
+    AccessChange,
+    AccessOrigin,
+    EntryChange,
+    EntryState,
+    Settings,
+)
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
+from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
+from dynamo.features.bootstrap.rules import BOOTSTRAP_MARK
+from dynamo.text.phrases import names, printable
+
+_GRANT_OUTCOMES = {
+    "removed": "is revoked, because the backup records its revocation.",
+    "revoked": "is not restored, because it or the key was revoked after the snapshot.",
+    "absent": "is not restored, because the cluster lacks the key. Restore without a bucket name "
+    "to get the keys, and then repeat this command.",
+    "conflict": "is not restored, because the cluster's key with this id is not the saved one. "
+    "`dynamo key allow` grants it.",
+}
+_KEY_FIELDS = {
+    "policy": "identity policy",
+    "expires_ms": "expiry",
+    "is_disabled": "disabled status",
+    "create_buckets": "permission to create buckets",
+}
+
+
+def warn(text: str) -> None:
+    """Print a warning that may have names from anybody."""
+    session.warn(printable(text))
+
+
+class AccessRestore:
+    """The part of a restore that concerns permissions.
+
+    It counts the added keys as "keys", and differences that need an operator as "permissions".
+    """
+
+    progress: BackupProgress
+
+    def __init__(
+        self,
+        link: ClusterLink,
+        history: PermissionHistory,
+        cluster: Catalog,
+        *,
+        is_whole: bool,
+        is_dry_run: bool,
+    ) -> None:
+        self._link, self._history, self._cluster = link, history, PermissionIndex(cluster)
+        self._is_whole, self._is_dry_run = is_whole, is_dry_run
+        self._keys: dict[str, KeyPlan] = {}
+        for key_id, key in history.keys.items():
+            held = self._cluster.entries[b""].get(key_entry_name(key_id))
+            secret = self._secret_of(held) if held else ""
+            self._keys[key_id] = plan_key(key, held, secret, adds=is_whole)
+        self._grants = GrantPlanner(history, self._cluster, self._keys)
+
+    def _secret_of(self, entry: EntryState) -> str:
+        return secret_of(entry, (*self._cluster.catalog.sealing_keys, *self._history.sealing_keys))
+
+    def _fail(self, text: str) -> None:
+        say(text)
+        self.progress.count("permissions")
+
+    @property
+    def is_exposing(self) -> bool:
+        """True if the saved cluster required access keys, and this one does not."""
+        present = self._cluster.catalog.permissions
+        is_open = present is not None and not present.requires_keys
+        return is_open and self._history.chosen.permissions.requires_keys
+
+    def find_newer_copy(self) -> int | None:
+        """Return the time of a snapshot that an earlier restore saw, and that this folder lacks."""
+        sources = self._cluster.permissions.sources
+        time_ms = max((sources.get(birth, 0) for birth in self._history.births), default=0)
+        return time_ms if time_ms > self._history.until_ms else None
+
+    def list_heirs(self, bucket: SavedBucket) -> list[str]:
+        """Return the keys that would gain access to a bucket by having the id of a saved key."""
+        held = self._cluster.entries[b""]
+        texts = "".join(settings.settings_of(bucket).values())
+        return [
+            key_id
+            for key_id, plan in self._keys.items()
+            if plan.status != "present" and plan.result and self._history.keys[key_id].saved
+            if key_id == bucket.properties.get("owner") or key_id in texts
+            if not (owns_all := held.get(Right(ALL_BUCKETS, key_id, "owner").entry_name))
+            or owns_all.is_deleted
+        ]
+
+    def restore_keys(self) -> None:
+        """Restore all that belongs to no bucket. Raises `Failure`.
+
+        Revocations come first, so that an interrupted restore has not widened access either.
+        """
+        if not self._is_dry_run:
+            for key in self._history.sealing_keys:
+                self._link.ask("entries", EntriesToRestore(sealing_keys=(key,)), list[Outcome])
+            for birth in sorted(self._history.births):
+                if self._cluster.permissions.sources.get(birth, 0) < self._history.until_ms:
+                    request = EntriesToRestore(source=(birth, self._history.until_ms))
+                    self._link.ask("entries", request, list[Outcome])
+        self._apply(self._grants.plan_ended_keys())
+        grants = list(self._grants.plan(GrantScope(), GrantScope()))
+        early = [each for each in grants if each.outcome in ("removed", "recorded")]
+        self._apply_grants(early, "all buckets")
+        for key_id, plan in self._keys.items():
+            self._restore_key(key_id, plan)
+        if self._is_whole:
+            late = (each for each in grants if each.outcome not in ("removed", "recorded"))
+            self._apply_grants(list(late), "all buckets")
+            self.restore_targets(self._history.chosen.catalog.entries, None)
+        elif absent := [key_id for key_id, plan in self._keys.items() if plan.status == "absent"]:
+            warn(f"Only a restore without a bucket name creates the missing keys: {names(absent)}.")
+        self._retire_tokens()
+
+    def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
+        saved, held, wanted = self._history.keys[key_id].saved, plan.held, plan.wanted
+        if wanted is not None:
+            if not self._apply([EntryChange(wanted, held.stamp if held else 0)]):
+                self._keys[key_id] = KeyPlan("conflict", held)
+                return
+            if held is None or held.is_deleted:
+                self.progress.count("keys", int(not wanted.is_deleted))
+            elif wanted.is_deleted:
+                warn(f"The key {key_id} is revoked, because the backup records its revocation.")
+                return
+            elif changed := self._compare_keys(held, wanted):
+                warn(f"The key {key_id} gets its {changed} from the backup, which is newer.")
+        if plan.status == "conflict":
+            (self._fail if self._is_whole else warn)(
+                f"The cluster has its own key {key_id}, and keeps it. Its secret or policy differs "
+                "from the saved one, and may be one that was replaced. If so, correct it with "
+                "`dynamo key rotate` or `dynamo key policy`, and restore again."
+            )
+        elif saved is None or not self._is_whole:
+            return
+        elif plan.status == "revoked":
+            warn(f"The key {key_id} is not restored, because it was revoked after the snapshot.")
+        elif changed := self._compare_keys(saved, wanted or held or saved):
+            warn(f"The key {key_id} differs from the snapshot in its {changed}, changed since.")
+
+    def _compare_keys(self, first: EntryState, second: EntryState) -> str:
+        """Return the words for what differs between two states of a key."""
+        old, new = decode_key(first.content), decode_key(second.content)
+        found = [word for f, word in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
+        return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + found)
+
+    def _retire_tokens(self) -> None:
+        if self._is_dry_run:
+            return
+        known = self._cluster.permissions.former_tokens
+        for digest in sorted(self._history.former_tokens.difference(known)):
+            request = EntriesToRestore(former_token=digest)
+            if "differs" in self._link.ask("entries", request, list[Outcome]):
+                self._fail(
+                    "The cluster uses an admin token that the backup records as replaced. Replace "
+                    "it again with `dynamo token rotate`."
+                )
+
+    def _apply(self, changes: Iterable[EntryChange]) -> bool:
+        """Send changes to the cluster. Return True if it has accepted all of them."""
+        waiting, is_done = tuple(changes), True
+        for at in range(0, len(waiting), ENTRIES_MAX):
+            batch = waiting[at : at + ENTRIES_MAX]
+            for change, outcome in zip(batch, self._send(batch), strict=True):
+                entry = change.wanted
+                if outcome != "differs":
+                    stored = replace(entry, restored=entry.stamp)
+                    self._cluster.entries[entry.bucket_id][entry.name] = stored
+                    continue
+                is_done, right = False, right_of(entry.name)
+                what = f"A right of the key {right.key_id}" if right else _name_entry(entry.name)
+                why = "It changed during the restore. Run the command again."
+                if self._cluster.catalog.permissions is None:
+                    why = (
+                        "It was revoked in the cluster, or needs release 0.5 or later on the node."
+                    )
+                self._fail(f"{what} could not be updated. {why}")
+        return is_done
+
+    def _send(self, changes: tuple[EntryChange, ...]) -> Iterator[Outcome]:
+        if self._is_dry_run:
+            for _ in changes:
+                yield "restored"
+        elif self._cluster.catalog.permissions is not None:
+            yield from self._link.ask("entries", EntriesToRestore(changes=changes), list[Outcome])
+        else:
+            yield from map(self._send_to_old_node, changes)
+
+    def _send_to_old_node(self, change: EntryChange) -> Outcome:
+        """Apply a change on release 0.4, which can only add entries that it never had."""
+        wanted = change.wanted
+        if wanted.is_deleted:
+            return "differs" if change.seen else "same"
+        if change.seen:
+            held = self._cluster.entries[wanted.bucket_id][wanted.name]
+            return "differs" if wanted.content and self._compare_keys(held, wanted) else "same"
+        if wanted.content and decode_key(wanted.content).policy:
+            return "differs"
+        entry = SavedEntry(name_in(wanted.name, wanted.bucket_id), wanted.content)
+        outcome: Outcome = self._link.ask("entries", EntriesToRestore((entry,)), list[Outcome])[0]
+        return outcome
+
+    def _apply_grants(self, plans: Sequence[GrantPlan], where: str) -> None:
+        refused = {key_id for key_id, key in self._keys.items() if key.status == "conflict"}
+        self._apply(
+            plan.change
+            for plan in plans
+            if plan.change and not (plan.outcome == "added" and plan.right.key_id in refused)
+        )
+        for plan in plans:
+            if text := _GRANT_OUTCOMES.get(plan.outcome):
+                right, report = plan.right, self._fail if plan.outcome == "conflict" else warn
+                place = f"{where}/{right.prefix}" if right.prefix else where
+                report(f"The {right.right} right of the key {right.key_id} in {place} {text}")
+
+    def restore_targets(self, entries: Iterable[SavedEntry], bucket: OfBucket | None) -> None:
+        """Restore the entries other than keys and grants, such as webhooks and remotes."""
+        history = self._history
+        for entry in entries:
+            name = entry.name
+            if key_id_of(name) or right_of(name):
+                continue
+            saved = history.chosen.entries[b""].get(name)
+            revoked = max(history.revoked[""][name], self._cluster.revoked[""][name])
+            if saved is not None and saved.made <= revoked:
+                warn(f"{_name_entry(name)} is not restored, because it was deleted since.")
+            elif not self._is_dry_run:
+                latest = SavedEntry(name, history.targets.get(name, entry.content))
+                request = EntriesToRestore((latest,), of=bucket)
+                differs = "differs" in self._link.ask("entries", request, list[Outcome])
+                if (differs or latest != entry) and not name.startswith(BOOTSTRAP_MARK):
+                    warn(f"{_name_entry(name)} keeps a change that was made after the snapshot.")
+
+    def plan_settings(
+        self, saved: SavedBucket, name: str, target: SavedBucket | None
+    ) -> tuple[Settings, AccessOrigin]:
+        """Return the access settings for a bucket that is restored as `name` into `target`.
+
+        Raises `PolicyError`.
+        """
+        target_id, cluster = target and target.id, self._cluster
+        chosen = self._history.chosen
+        if saved.id == target_id and cluster.is_of(chosen.catalog.births):
+            return settings.settings_of(saved), AccessOrigin()
+        in_backup = [
+            access
+            for (births, _), access in self._history.settings[saved.name].items()
+            if access.created_ms == saved.created_ms
+            if not (access.id == target_id and cluster.is_of(births))
+        ]
+        in_cluster = [
+            access.settings
+            for access in cluster.buckets.values()
+            if (access.name, access.created_ms) == (saved.name, saved.created_ms)
+            if access.id != target_id
+        ]
+        intersect = partial(settings.intersect_settings, saved.name)
+        exact = reduce(intersect, (a.settings for a in in_backup), settings.settings_of(saved))
+        wanted = reduce(intersect, in_cluster, exact)
+        own = chosen.buckets[saved.id].revision if saved.id in chosen.buckets else 0
+        latest = max((access.revision for access in in_backup), default=0)
+        origin = AccessOrigin((latest, own), is_exact=wanted == exact)
+        for difference in _compare_settings(settings.settings_of(saved), wanted):
+            warn(f"Access to {saved.name} was restricted after the snapshot: {difference}")
+        if not in_cluster and target is None and cluster.is_of(chosen.catalog.births):
+            warn(
+                f"The cluster no longer has the last access settings of {saved.name}. If they were "
+                "restricted after the last backup, restrict them again."
+            )
+        if name != saved.name:
+            added = self._confine_keys(saved.name, name)
+            wanted = settings.rename_settings(wanted, saved.name, name, added)
+        return wanted, origin
+
+    def _confine_keys(self, old: str, new: str) -> list[Statement]:
+        """Return the statements that carry the limits of identity policies over to a new name."""
+        entries = list(self._cluster.live_entries())
+        for key_id, key in self._history.keys.items():
+            is_valid = self._keys[key_id].status != "revoked"
+            entries += filter(None, (key.saved if is_valid else None, key.latest))
+        policies = dict.fromkeys(
+            (holder, policy)
+            for entry in entries
+            if (holder := key_id_of(entry.name)) and not entry.is_deleted
+            if (policy := decode_key(entry.content).policy)
+        )
+        found: dict[str, list[Statement]] = {}
+        for key_id, policy in policies:
+            if (added := confine_key(key_id, policy, old, new)) is not None:
+                found.setdefault(key_id, []).extend(added)
+        for key_id, added in found.items():
+            result = f"The key may have less access to {new}. `dynamo key policy` changes that."
+            if added:
+                result = f"The bucket policy of {new} gets a Deny, so that the key gains no access."
+            warn(f"The policy of the key {key_id} treats {old} and {new} differently. {result}")
+        return [statement for key_id in sorted(found) for statement in found[key_id]]
+
+    def restore_bucket(
+        self, saved: SavedBucket, target: SavedBucket, wanted: Settings, origin: AccessOrigin
+    ) -> None:
+        """Give a bucket its access settings and its grants. Raises `Failure` and `PolicyError`."""
+        name, present = target.name, settings.settings_of(target)
+        is_copy, held = name != saved.name, self._cluster.buckets.get(target.id)
+        change: AccessChange | None = AccessChange(wanted, wanted, origin)
+        if held is not None:
+            change = settings.plan_access(held, wanted, origin, is_copy=is_copy)
+        if change is not None:
+            if not self._is_dry_run:
+                request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
+                self._link.ask("entries", request, list[Outcome])
+            for difference in _compare_settings(present, change.wanted):
+                warn(f"{name} gets newer access settings: {difference}")
+            present = change.wanted
+        for difference in _compare_settings(wanted, present):
+            warn(f"{name} keeps its current access settings: {difference}")
+        plans = list(
+            self._grants.plan(GrantScope(saved.name, saved.id), GrantScope(name, target.id))
+        )
+        if is_copy and settings.intersect_settings(name, present, wanted) != present:
+            raise Failure(
+                f"It allows more than {saved.name} did, so nothing was restored into it. Choose "
+                "another name with --as."
+            )
+        self._apply_grants(plans, name)
+        if held is None:
+            self._check_owner(target)
+            if is_copy:
+                say(f"{name} gets the rights, policy, ACLs and public access of {saved.name}.")
+
+    def _check_owner(self, bucket: SavedBucket) -> None:
+        owner = bucket.properties.get("owner", "")
+        entry = self._cluster.entries[b""].get(key_entry_name(owner))
+        if owner and (entry is None or entry.is_deleted):
+            warn(
+                f"{bucket.name} belongs to the access key {owner}, which this cluster lacks. "
+                "`dynamo key allow` gives another key access."
+            )
+
+    def list_other_keys(self) -> list[str]:
+        """Return the keys that the snapshot lacks, and that may have access to any new bucket."""
+        found = set()
+        for name, entry in self._cluster.entries[b""].items():
+            if entry.is_deleted:
+                continue
+            if right := right_of(name):
+                found.add(right.key_id)
+            elif (key_id := key_id_of(name)) and decode_key(entry.content).policy:
+                found.add(key_id)
+        return sorted(found - {k for k, plan in self._keys.items() if plan.status == "present"})
+
+
+def _name_entry(name: str) -> str:
+    kind, _, rest = name[1:].partition("/")
+    return f"The {kind} {rest}"
+
+
+def _compare_settings(old: Settings, new: Settings) -> Iterator[str]:
+    for name in sorted({*old, *new}):
+        if old.get(name) != new.get(name):
+            before, after = (" ".join(each.get(name, "none").split()) for each in (old, new))
+            yield f"`{name}` is {after} instead of {before}."

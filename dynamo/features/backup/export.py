@@ -1,0 +1,144 @@
+"""The records of a bucket and their contents, as a backup reads them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, MissingChunks, Refused
+from dynamo.features.backup.rules.manifest import (
+    SavedRecord,
+    SavedVersion,
+    StoredPiece,
+    describe_version,
+)
+from dynamo.features.backup.rules.protocol import ContentWanted, ListedRecords
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
+from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.model.record import UNREADABLE, Version
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.wire.peer_messages import Scan
+from dynamo.runtime.outcomes import results_in_batches
+
+LISTED_MAX = 1000
+"""Records and siblings that one listing looks at, also deleted ones."""
+
+VERIFIED_AT_ONCE = 4
+
+CONTENT_MISSING = "No node that answers has all of its content."
+
+
+def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
+    """Return options by which only owners count: as many as the bucket asks for, or a majority."""
+    quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
+    most = majority(quorum.n)
+    return RequestOptions(
+        quorum="strict",
+        r=None if quorum.r >= most else "quorum",
+        w=None if quorum.w >= most else "quorum",
+    )
+
+
+@attrs.frozen
+class BackupSource:
+    """Reads one bucket for a backup."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+
+    async def list_records(self, after: str, until: str | None) -> ListedRecords:
+        """Return the next records of files. Unfinished uploads are none. Raises `QuorumNotMet`."""
+
+        async def collect(merge: MergedScan) -> ListedRecords:
+            records, seen = list[SavedRecord](), 0
+            while (found := await merge.next()) is not None:
+                name, record = found[0].decode(), found[1]
+                if until is not None and name > until:
+                    break
+                key, version_id = name.partition("\0")[0], version_id_of(name)
+                if key and version_id:
+                    if record is UNREADABLE:
+                        why = "Too few nodes can read it."
+                        records.append(SavedRecord(key, version_id, problem=why))
+                    elif live := record.siblings():
+                        described = tuple([describe_version(version) for version in live])
+                        records.append(SavedRecord(key, version_id, described))
+                seen += len(record.versions) or 1
+                if seen >= LISTED_MAX:
+                    return ListedRecords(records, name)
+            return ListedRecords(records, None)
+
+        replicas, options = self.coordinator.replicas, safe_options(self.coordinator, self.bucket)
+        quorum = replicas.quorum_for(self.bucket, options, "listing")
+        first = Scan(self.bucket.bucket_id, after.encode(), b"", LISTED_MAX, quorum.strict)
+        with replicas.in_flight.work():
+            return await replicas.scanner.scan(quorum, first, collect)
+
+    async def read_records(self, names: list[tuple[str, str]]) -> list[SavedRecord]:
+        """Return the present state of records, with small contents and the names of chunks."""
+        options = safe_options(self.coordinator, self.bucket)
+        return await results_in_batches(self._read(*name, options) for name in names)
+
+    async def _read(self, key: str, version_id: str, options: RequestOptions) -> SavedRecord:
+        try:
+            found = await self.coordinator.replicas.read(self.bucket, key, options, version_id)
+            versions = [await self._with_content(found, v) for v in found.record.siblings()]
+        except DynamoError as error:
+            why = CONTENT_MISSING if isinstance(error, MissingChunks) else str(error)
+            return SavedRecord(key, version_id, problem=why)
+        return SavedRecord(key, version_id, tuple(versions))
+
+    async def _with_content(self, found: ReadResult, version: Version) -> SavedVersion:
+        saved = describe_version(version)
+        if not version.chunks:
+            return replace(saved, body=version.body)
+        spans = version.spans(0, version.size)
+        saved = replace(saved, chunks=tuple(StoredPiece(version.chunks[n], s) for n, _, s in spans))
+        if PARTS_META not in version.meta:
+            return saved
+        parts = await self.coordinator.contents.parts(found, version)
+        return replace(saved, body=encode_parts(parts)[0])
+
+    async def stream(self, wanted: ContentWanted) -> AsyncIterator[bytes]:
+        """Return bytes of a version as they are stored. Raise `Refused` if it is gone."""
+        found, stored = await self._find_stored(wanted)
+        return self.coordinator.contents.stream(found, stored, wanted.start, wanted.stop)
+
+    async def is_readable(self, wanted: ContentWanted) -> bool:
+        """Return True if a range of a version can be read. Raise `Refused` if the version is gone.
+
+        This goes on after an error, so that the nodes learn of every chunk that needs repair.
+        """
+        found, stored = await self._find_stored(wanted)
+
+        async def read(start: int) -> bool:
+            stop = min(start + CHUNK_BYTES, wanted.stop)
+            try:
+                async for _ in self.coordinator.contents.stream(found, stored, start, stop):
+                    pass
+            except MissingChunks:
+                return False
+            return True
+
+        starts = range(wanted.start, wanted.stop, CHUNK_BYTES)
+        return all(await results_in_batches(map(read, starts), VERIFIED_AT_ONCE))
+
+    async def _find_stored(self, wanted: ContentWanted) -> tuple[ReadResult, Version]:
+        """Return a version without its key, so that reading it does not decrypt it."""
+        options = safe_options(self.coordinator, self.bucket)
+        read = self.coordinator.replicas.read
+        found = await read(self.bucket, wanted.key, options, wanted.version_id)
+        for version in found.record.siblings():
+            is_wanted = (version.stamp, version.etag) == (wanted.stamp, wanted.etag)
+            if is_wanted and wanted.start < wanted.stop <= version.size:
+                meta = {name: text for name, text in version.meta.items() if name != KEY_META}
+                return found, replace(version, meta=meta)
+        raise Refused("replaced", "Clients have replaced it each time before it could be read.")

@@ -1,0 +1,262 @@
+"""The records of a backup, as a restore stores them.
+
+A version keeps its stamp, its id and its stored bytes, and gets a new dot. With its old stamp it
+loses to whatever a client writes meanwhile. A version that is listed but unreadable is replaced
+by its saved copy in the same way.
+"""
+
+from __future__ import annotations
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import (
+    BadRequest,
+    Corrupt,
+    DynamoError,
+    NotReady,
+    QuorumNotMet,
+    Refused,
+    StorageFull,
+)
+from dynamo.features.backup.export import safe_options
+from dynamo.features.backup.rules.manifest import (
+    SavedRecord,
+    SavedVersion,
+    describe_version,
+    finish_draft,
+)
+from dynamo.features.backup.rules.protocol import (
+    SEGMENT_BYTES,
+    RecordOutcome,
+    RecordsToRestore,
+    SegmentToStore,
+    SegmentUpload,
+    UploadWanted,
+)
+from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
+from dynamo.features.object_lock.rules import why_locked
+from dynamo.features.s3.multipart.import_parts import ImportParts
+from dynamo.features.s3.multipart.stored_parts import (
+    remove_upload,
+)
+from dynamo.features.versioning.rules.file_versions import with_place_kept
+from dynamo.http.request_body import BufferedBody, incomplete
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.version_import import VersionImport
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
+from dynamo.kernel.model.formats.upload_names import part_key
+from dynamo.kernel.model.formats.versions import NULL, has_versions
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
+from dynamo.kernel.wire.peer_messages import Read
+from dynamo.runtime.byte_source import LARGE_READ, ByteSource
+from dynamo.runtime.outcomes import all_outcomes, results_in_batches
+
+_RESTORE_BESIDE = "Restore it into another bucket with --as NAME."
+
+
+class BodySection:
+    """The next `length` bytes of a request's body, as a `ByteSource`."""
+
+    def __init__(self, body: ByteSource, length: int) -> None:
+        self._body, self._left = body, length
+        self.length: int | None = length
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes, fewer at the end."""
+        size = min(size, self._left)
+        data = await self._body.read(size) if size else b""
+        if len(data) < size:
+            raise incomplete()
+        self._left -= size
+        return data
+
+    async def skip(self) -> None:
+        """Read what is left, so that the next section can begin."""
+        while await self.read(LARGE_READ):
+            pass
+
+
+@attrs.define(eq=False)
+class RestoreTarget:
+    """Writes into one bucket for a restore."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    _options: RequestOptions = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._options = safe_options(self.coordinator, self.bucket)
+
+    async def restore(self, asked: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
+        """Store records. `body` has their large contents. Raises `StorageFull`."""
+        records = asked.records
+        is_streamed = any(_is_large(version) for each in records for version in each.versions)
+        work = (self._try(record, body, asked) for record in records)
+        outcomes = (
+            await results_in_batches(work, 1) if is_streamed else await results_in_batches(work)
+        )
+        await self.coordinator.closing.require_open(self.bucket)
+        return outcomes
+
+    async def _try(
+        self, saved: SavedRecord, body: ByteSource, asked: RecordsToRestore
+    ) -> RecordOutcome:
+        sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
+        try:
+            # No tombstone is purged between the read and the write.
+            with self.coordinator.replicas.in_flight.work():
+                outcome = await self._restore(saved, sections, asked)
+            for version in saved.versions:
+                if version.upload_id:
+                    name = self.bucket.name
+                    await remove_upload(self.coordinator, name, saved.key, version.upload_id)
+        except StorageFull:
+            raise
+        except DynamoError as error:
+            outcome = RecordOutcome("failed", str(error))
+        for section in sections:
+            await section.skip()
+        return outcome
+
+    async def _restore(
+        self, saved: SavedRecord, sections: list[BodySection], asked: RecordsToRestore
+    ) -> RecordOutcome:
+        coordinator, properties = self.coordinator, self.bucket.properties
+        keeps_latest = properties.conflicts == "latest"
+        if keeps_latest and len(saved.versions) > 1:
+            return RecordOutcome("failed", "It has siblings, and the bucket keeps none.")
+        if saved.version_id != NULL and not has_versions(properties):
+            return RecordOutcome("failed", "It is a version, and the bucket keeps none.")
+        held = await self._read_held(saved)
+        damaged: dict[int, Version] = {}
+        context: Context = {}
+        wanted = missing_versions(saved.versions, [describe_version(v) for v in held.siblings()])
+        if wanted is None:
+            if not asked.overwrites:
+                return RecordOutcome("differs")
+            for present in held.siblings():
+                if why := why_locked(present, coordinator.wall_ms(), bypass=False):
+                    return RecordOutcome("locked", why)
+            wanted, context = list(range(len(saved.versions))), held.context
+        elif unreadable := asked.repairs.get(saved.name):
+            damaged, context = _plan_repair(saved, held, unreadable)
+            wanted += damaged
+        # Where the highest stamp wins, the version has to beat the delete that it undoes.
+        stamps = [max(v.stamp, v.place[0]) for v in held.versions if keeps_latest]
+        least = max(stamps, default=0) + 1
+        for number, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
+            if number in wanted:
+                stamp = max(version.stamp, least)
+                await self._write(saved, version, section, stamp, context, damaged.get(number))
+                context = {}
+            await section.skip()
+        return RecordOutcome("restored" if wanted else "same")
+
+    async def _read_held(self, saved: SavedRecord) -> Record:
+        """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
+        replicas, view = self.coordinator.replicas, self.coordinator.view
+        try:
+            found = await replicas.read(self.bucket, saved.key, self._options, saved.version_id)
+        except QuorumNotMet:
+            read = Read(self.bucket.bucket_id, saved.name.encode(), True)
+            copies = replicas.quorum_for(self.bucket, self._options, "read").n
+            owners = view.ring.owners(view.ring.partition(read.bucket_id, read.key), copies)
+            outcomes = await all_outcomes(view.replica(name).call(read) for name in owners)
+            if all(not ok and result.check(Corrupt) for ok, result in outcomes):
+                return EMPTY
+            raise
+        return found.record
+
+    async def _write(
+        self,
+        record: SavedRecord,
+        saved: SavedVersion,
+        rest: ByteSource,
+        stamp: int,
+        seen: Context,
+        damaged: Version | None,
+    ) -> None:
+        """Store one version. `rest` is the streamed part of its content.
+
+        `damaged` is the unreadable version that it replaces, if any.
+        """
+        bucket, parts = self.bucket, self._parts_of(record.key)
+        if record.version_id == NULL and has_versions(bucket.properties):
+            # Otherwise it would hide the versions that were written before its delete.
+            saved = replace(saved, meta=with_place_kept(saved.meta, saved.stamp, stamp))
+        with VersionImport(self.coordinator, bucket, record.name.encode(), self._options) as target:
+            part_list = saved.body if PARTS_META in saved.meta else b""
+            is_large = _is_large(saved)
+            body = rest if is_large else BufferedBody(saved.body)
+            draft = await target.receive(Upload(body=body, in_chunks=is_large, is_plain=True))
+            if part_list:
+                told = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
+                saved = replace(saved, meta={**saved.meta, PARTS_META: told})
+            if part_list or saved.upload_id:
+                count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
+                segments = await parts.read(saved.upload_id, count)
+                if len(segments) < count:
+                    raise NotReady("A client has ended the upload that had a part of its content.")
+                draft = await parts.join(target, [*segments, draft], part_list)
+            if draft.size != saved.size:
+                raise BadRequest("bad_body", "The content does not have the size of its version.")
+            if damaged is not None:
+                self._check_lock(damaged, draft)
+            await target.commit(finish_draft(draft, saved, stamp), seen)
+
+    def _check_lock(self, damaged: Version, draft: Version) -> None:
+        """Refuse to repair a locked version unless digests prove that the content is the same."""
+        why = why_locked(damaged, self.coordinator.wall_ms(), bypass=False)
+        if why and (draft.chunks, draft.body) != (damaged.chunks, damaged.body):
+            raise Refused("locked", f"{why} {_RESTORE_BESIDE}")
+
+    def _parts_of(self, key: str) -> ImportParts:
+        return ImportParts(self.coordinator, self.bucket, key, self._options)
+
+    async def find_upload(self, wanted: UploadWanted) -> SegmentUpload:
+        """Return the upload for the segments of a content. Begin one if there is none."""
+        parts = self._parts_of(wanted.key)
+        return SegmentUpload(*await parts.resume(wanted.content_name, checks_quota=False))
+
+    async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
+        """Store a segment as a part of its upload."""
+        key = part_key(wanted.key, wanted.upload_id, wanted.number)
+        body = BodySection(body, SEGMENT_BYTES)
+        upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
+        await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
+
+
+def _plan_repair(
+    saved: SavedRecord, held: Record, unreadable: list[int]
+) -> tuple[dict[int, Version], Context]:
+    """Return the versions to write again, by their number in `saved`, and the context for that.
+
+    Raises `Refused` if that would also replace a sibling which the backup does not have.
+    """
+    others, matched = list(held.siblings()), dict[int, Version]()
+    for number, version in enumerate(saved.versions):
+        if same := [each for each in others if is_same_version(version, describe_version(each))]:
+            matched[number] = same[0]
+            others.remove(same[0])
+    if not others:
+        return matched, held.context
+    context: Context = {}
+    for number in filter(matched.__contains__, unreadable):
+        context = join_contexts(context, {matched[number].actor: matched[number].counter})
+    if any(each.counter <= context.get(each.actor, 0) for each in others):
+        raise Refused("siblings", f"Its repair would replace a sibling. {_RESTORE_BESIDE}")
+    return {n: v for n, v in matched.items() if v.counter <= context.get(v.actor, 0)}, context
+
+
+def _is_large(version: SavedVersion) -> bool:
+    """Return True if the content of a version is not its `body`."""
+    return PARTS_META in version.meta or len(version.body) != version.size
+
+
+def _streamed_bytes(version: SavedVersion) -> int:
+    if not _is_large(version):
+        return 0
+    return version.size % SEGMENT_BYTES if version.upload_id else version.size

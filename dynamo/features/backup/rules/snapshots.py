@@ -1,0 +1,159 @@
+"""The snapshots of a backup, and their pages.
+
+    snapshot ──▶ indexes ──▶ pages ──▶ chunks of large files, and bundles of small ones
+
+All but the snapshot are *blobs*, which are content-addressed and immutable, so snapshots share
+what they have in common. The structs are part of the on-disk format, which calls a snapshot a
+`state` and a blob a `piece`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+
+import msgspec
+
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord, StoredPiece
+
+DAY_MS = 86_400_000
+KEEP_MS = 30 * DAY_MS
+"""The usual time for which a snapshot stays after the next one was made."""
+
+PAGE_VERSIONS, PAGE_SMALL_BYTES, PAGE_LARGE_BYTES = 1000, 8 << 20, 256 << 20
+"""A page is full with so many versions, or with so many bytes of small or of large files."""
+
+SMALL_BYTES = 64 * 1024
+"""A file up to this size is most likely stored in a bundle."""
+
+INDEX_PAGES = 1000
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MS = timedelta(milliseconds=1)
+
+
+class PageEntry(msgspec.Struct, frozen=True, gc=False):
+    """A page in an index. It has the records behind those of the page before, up to `last`."""
+
+    last: str
+    piece: StoredPiece
+    versions: int
+    size: int
+    """The bytes of the contents."""
+
+    gaps: int = 0
+    """The records that have a problem."""
+
+
+class StoredPage(msgspec.Struct, frozen=True):
+    """The content of a page."""
+
+    needs: list[StoredPiece]
+    """The blobs that its records name."""
+
+    records: bytes
+    """A list of `SavedRecord`, compressed by zlib."""
+
+
+class BucketState(msgspec.Struct, frozen=True):
+    """A bucket with its files."""
+
+    bucket: SavedBucket
+    indexes: tuple[StoredPiece, ...] = ()
+    """Each has a list of `PageEntry`. A page whose `last` is not above all before it is ignored."""
+
+    position: str = ""
+    """The position in the bucket's feed before the pages were made, "" if there is none."""
+
+    compared_ms: int = 0
+    """The last time at which all records were compared with the cluster."""
+
+    problem: str = ""
+    """The reason why the bucket was not read to its end. The rest is as in the snapshot before."""
+
+
+class BackupState(msgspec.Struct, frozen=True):
+    """The result of one run."""
+
+    time_ms: int
+    """The beginning of the run."""
+
+    keep_ms: int
+    catalog: Catalog
+    """It has no buckets."""
+
+    buckets: tuple[BucketState, ...]
+    is_checkpoint: bool = False
+    """True in the file `unfinished`, which must not pass for a result."""
+
+
+def name_state(time_ms: int) -> str:
+    """Return the name of a snapshot's file."""
+    return f"{_EPOCH + time_ms * _MS:%Y-%m-%dT%H-%M-%S}.{time_ms % 1000:03}Z"
+
+
+def time_of_state(name: str) -> int | None:
+    """Return the time in the name of a snapshot's file, or None for any other name."""
+    try:
+        then = datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%fZ").replace(tzinfo=UTC)
+    except ValueError:
+        return None
+    time_ms = (then - _EPOCH) // _MS
+    return time_ms if name_state(time_ms) == name else None
+
+
+def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
+    """Yield the records page by page. A page is cut in half when it is full, so it can grow."""
+    page: list[SavedRecord] = []
+    filled, half, half_filled = 0.0, 0, 0.0
+    for record in records:
+        page.append(record)
+        filled += _share_of_page(record)
+        if not half and filled >= 0.5:
+            half, half_filled = len(page), filled
+        if filled >= 1:
+            yield page[:half]
+            page, filled = page[half:], filled - half_filled
+            half, half_filled = (len(page), filled) if filled >= 0.5 else (0, 0.0)
+    if page:
+        yield page
+
+
+def _share_of_page(record: SavedRecord) -> float:
+    share = 1 / PAGE_VERSIONS * (len(record.versions) or 1)
+    for version in record.versions:
+        is_small = version.size <= SMALL_BYTES
+        share += version.size / (PAGE_SMALL_BYTES if is_small else PAGE_LARGE_BYTES)
+    return share
+
+
+def pieces_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
+    """Return the blobs that have the contents of these records, each once."""
+    found: dict[StoredPiece, None] = {}
+    for record in records:
+        for version in record.versions:
+            found.update(dict.fromkeys(version.chunks))
+            if version.bundled is not None:
+                found[version.bundled.bundle] = None
+    return list(found)
+
+
+def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
+    """Return the bundles of which these records use less than a quarter.
+
+    Their contents are repacked, so that a few old files do not pin much space.
+    """
+    used = Counter[StoredPiece]()
+    for record in records:
+        for version in record.versions:
+            if (part := version.bundled) is not None:
+                used[part.bundle] += part.stop - part.start
+    return {bundle for bundle, size in used.items() if 4 * size < bundle.size}
+
+
+def has_file_in(keys: Sequence[str], after: str, until: str | None) -> bool:
+    """Return True if one of these sorted files may have a record above `after`, up to `until`."""
+    at = bisect_left(keys, after.partition("\0")[0])
+    return at < len(keys) and (until is None or keys[at] <= until)

@@ -1,0 +1,194 @@
+"""This node's votes on conditional writes: the acceptor of Paxos, for all files that it owns.
+
+Proposals are on disk before they are acknowledged. Promises are only in memory, below a stored
+bound that runs ten seconds ahead. After a start, all up to this bound counts as promised. So hardly
+any promise waits for the disk, and none is ever broken.
+
+An owner that may have lost a vote or a record does not vote
+(`dynamo.features.conditional_writes.take_over`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import Corrupt, NoSuchBucket, NotReady
+from dynamo.features.conditional_writes.key_locks import KeyLocks
+from dynamo.features.conditional_writes.messages import (
+    Accept,
+    Accepted,
+    Outbid,
+    Prepare,
+    Promised,
+    ProposalsReply,
+    TakeOver,
+)
+from dynamo.features.conditional_writes.rules.ballots import AHEAD, Promises
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
+from dynamo.kernel.model.record import EMPTY, RecordId
+from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import proposal_rows
+from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.record_rows import load_owned
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.message import AnyRequest, PeerReply
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
+
+BALLOTS = b"ballots"
+"""The row of `meta` with a ballot that no promise of this node exceeds."""
+
+
+@attrs.define(eq=False)
+class Acceptor:
+    """The handlers of the requests in `dynamo.features.conditional_writes.messages`."""
+
+    records: RecordStore
+    view: ClusterView
+    read_dependencies: ReadDependencies
+    promises: Promises = attrs.field(factory=Promises)
+    has_forgotten: bool = False
+    """True if the stored bound is corrupt. The node then does not vote until it has asked the
+    others (`dynamo.features.conditional_writes.stale_proposals`)."""
+
+    _bound: int = 0
+    _wanted: int = 0
+    """The bound that is stored, or on its way to the disk."""
+
+    _locks: KeyLocks = attrs.field(factory=KeyLocks)
+    """Lets a request about a file begin only when the one before is on disk."""
+
+    def __attrs_post_init__(self) -> None:
+        try:
+            stored = read_fact(self.records.engine.view(), BALLOTS)
+        except Corrupt:
+            stored, self.has_forgotten = None, True
+        self._bound = int.from_bytes(stored or b"")
+        self.promises.promise_all(self._bound)
+
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
+        """Return the handler of each request, for
+        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
+        return {
+            Prepare: lambda op: Deferred.fromCoroutine(self._prepare(op)),
+            Accept: lambda op: Deferred.fromCoroutine(self._accept(op.proposal)),
+            TakeOver: lambda op: Deferred.fromCoroutine(self._hand_over(op)),
+        }
+
+    async def _prepare(self, op: Prepare) -> PeerReply:
+        record_id, records = (op.bucket_id, op.key), self.records
+        async with self._locks.of(record_id):
+            await self._get_ready(record_id, op.ballot)
+            if op.ballot <= self.promises.of(record_id):
+                return Outbid(self.promises.of(record_id))
+            self.promises.promise(record_id, op.ballot)
+            # One commit stores a decision and deletes its proposal. Read in this order, the reply
+            # has at least one of them.
+            proposal = proposal_rows.read_proposal(records.engine.view(), *record_id)
+            return Promised(
+                records.read(*record_id, whole=False), proposal, self.view.hint_holders()
+            )
+
+    async def _accept(self, proposal: Proposal) -> PeerReply:
+        record_id, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
+        with in_flight.work():
+            async with self._locks.of(record_id):
+                await self._get_ready(record_id, proposal.ballot)
+                self.records.buckets.refuse_deleted(proposal.bucket_id)
+                if proposal.ballot < self.promises.of(record_id):
+                    return Outbid(self.promises.of(record_id))
+                self.promises.promise(record_id, proposal.ballot)
+                later = await self.store(proposal)
+                return Outbid(later) if later else Accepted()
+
+    async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
+        """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""
+        await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
+        await self._cover(ballot)
+        await self.records.wait_until_loaded(*record_id)
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
+        if self.has_forgotten or self.read_dependencies.lacks_data(*record_id):
+            raise NotReady("This node must first copy data from the other owners of the file.")
+
+    async def _cover(self, ballot: int) -> None:
+        """Raise the stored bound if a promise of `ballot` would exceed it."""
+        if ballot <= self._bound:
+            return
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            # Jobs run in order, and so the highest bound is the last one written.
+            write_fact(txn, BALLOTS, bound.to_bytes(8))
+
+        self._wanted = bound = max(self._wanted, ballot + AHEAD)
+        await self.records.submit(job, frees_space=True)
+        self._bound = max(self._bound, bound)
+
+    async def store(self, proposal: Proposal) -> int:
+        """Store a proposal, unless this node knows a higher ballot for the file. Return that, or 0.
+
+        Raises `MissingChunks`, `Corrupt`, `NoSuchBucket` and `StorageFull`.
+        """
+        records, bucket_id, key = self.records, proposal.bucket_id, proposal.key
+
+        def job(txn: Transaction, effects: CommitEffects) -> int:
+            if bucket_id in records.buckets.gone:
+                raise NoSuchBucket(records.buckets.gone[bucket_id])
+            old = proposal_rows.read_proposal(txn, bucket_id, key)
+            decided = decided_ballot(load_owned(txn, bucket_id, key))
+            if decided >= proposal.ballot:
+                return decided
+            if old is not None and old.ballot > proposal.ballot:
+                return old.ballot
+            before = EMPTY if old is None else old.record
+            require_chunks(records.chunks, effects, before, proposal.record)
+            proposal_rows.put_proposal(txn, effects, old, proposal)
+            return 0
+
+        records.watches.key_touched(bucket_id, key)
+        records.watches.key_touched(bucket_id, proposal.record_key)
+        return await records.submit_versions((bucket_id, key), proposal.record.versions, [], job)
+
+    async def promise_all(self, ballot: int) -> None:
+        """Refuse lower ballots for all files. Return when no such vote is on its way to the
+        disk."""
+        await self._cover(ballot)
+        self.promises.promise_all(ballot)
+        await self._locks.wait_for_all()
+
+    async def drop_damage(self) -> None:
+        """Delete the corrupt votes. Call this when the node has begun to recover its data."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            proposal_rows.delete_corrupt(txn)
+            write_fact(txn, BALLOTS, bound.to_bytes(8))
+
+        bound = max(self._wanted, self._bound)
+        await self.records.submit(job, frees_space=True)
+        self.has_forgotten = False
+
+    async def _hand_over(self, op: TakeOver) -> PeerReply:
+        if self.has_forgotten:
+            raise Corrupt("This node has lost its promises, and asks the other members for them.")
+        if not op.ballot:
+            return ProposalsReply(self.promises.highest)
+        await self.promise_all(op.ballot)
+        found: list[Proposal] = []
+        size, last = 0, b""
+        for row, proposal in proposal_rows.walk(self.records.engine.view(), op.after):
+            if proposal is None:
+                raise Corrupt("A proposal on this node is corrupt and waits for its repair.")
+            size += size_of(proposal.record)
+            if found and size > RECORD_BYTES_MAX:
+                return ProposalsReply(self.promises.highest, tuple(found), last)
+            found.append(proposal)
+            last = row
+        return ProposalsReply(self.promises.highest, tuple(found))

@@ -1,0 +1,92 @@
+"""The messages by which the owners of a file decide a conditional write.
+
+`dynamo.features.conditional_writes.acceptor` answers them.
+"""
+
+from __future__ import annotations
+
+from dynamo.kernel.model.formats.proposals import Proposal
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.wire.message import VOTES, WRITES, Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
+
+PROMISES = Lane(2)
+
+
+class Promised(PeerReply, frozen=True, tag=60):
+    """The reply to `Prepare`."""
+
+    record: Record
+    """The file's own record, without content."""
+
+    proposal: Proposal | None = None
+    """The last proposal that the owner has accepted, if it still has it."""
+
+    awaiting: tuple[str, ...] = ()
+    """Members that keep hints for the owner. The record counts only together with theirs."""
+
+    def payload_bytes(self) -> int:
+        return 0 if self.proposal is None else size_of(self.proposal.record)
+
+
+class Outbid(PeerReply, frozen=True, tag=63):
+    """The reply to `Prepare` or `Accept` if the owner has promised this ballot to somebody else."""
+
+    ballot: int
+
+
+class Prepare(PeerRequest[Promised | Outbid], frozen=True, tag=60):
+    """Ask an owner to promise that it accepts no proposal for a file with a lower ballot."""
+
+    lane = PROMISES
+    since = CONDITIONAL_WRITES
+    is_foreground = needs_same_ring = True
+
+    bucket_id: bytes
+    key: bytes
+    ballot: int
+
+
+class Accepted(PeerReply, frozen=True, tag=61):
+    """The reply to `Accept`, sent when the proposal is on disk."""
+
+
+class Accept(PeerRequest[Accepted | Outbid], frozen=True, tag=61):
+    """Ask an owner to store a proposal in place of the last one for the file."""
+
+    lane = WRITES
+    since = CONDITIONAL_WRITES
+    is_foreground = needs_same_ring = is_fenced = True
+
+    proposal: Proposal
+
+    def payload_bytes(self) -> int:
+        return len(self.proposal.key) + size_of(self.proposal.record)
+
+
+class ProposalsReply(PeerReply, frozen=True, tag=62):
+    """The reply to `TakeOver`."""
+
+    highest: int
+    """The highest ballot that the member has promised for any file."""
+
+    proposals: tuple[Proposal, ...] = ()
+    last: bytes = b""
+    """The row up to which the proposals are complete, b"" if there are no more."""
+
+
+class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
+    """Ask a member to promise a ballot for all files, and to send its proposals."""
+
+    lane = VOTES
+    since = CONDITIONAL_WRITES
+
+    ballot: int
+    """0 asks only for the highest ballot that the member has promised."""
+
+    after: bytes = b""
+    """`ProposalsReply.last` of the reply before."""
+
+
+MESSAGES = (Prepare, Accept, TakeOver, Promised, Accepted, Outbid, ProposalsReply)

@@ -1,0 +1,182 @@
+"""One round of Paxos for a file: get promises, have a proposal accepted, and store the decision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from dynamo.errors import NotReady, PeerUnreachable
+from dynamo.features.conditional_writes.messages import Accept, Outbid, Prepare, Promised
+from dynamo.features.conditional_writes.rules.proposals import open_proposal
+from dynamo.kernel.coordinator.majority import MajorityInquiry
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.reads import PATIENCE_S
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.replication import ReplicaFanOut
+from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
+from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.replica.transfer import with_chunks
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import Read, ReadReply
+
+HOLDER_RETRY_S = 0.5
+"""Seconds that the other owners get to make a majority after a hint holder has failed."""
+
+
+class RoundLost(Exception):
+    """An owner has promised `ballot` to another round, or the ring has changed."""
+
+    def __init__(self, ballot: int) -> None:
+        super().__init__(ballot)
+        self.ballot = ballot
+
+
+class _Vote(MajorityInquiry):
+    """A question to a majority, which also ends if an owner is `Outbid`."""
+
+    outbid: Outbid | None = None
+
+    def note_answer(self, name: str, answer: PeerReply) -> None:
+        if type(answer) is Outbid:
+            self.outbid = answer
+        MajorityInquiry.note_answer(self, name, answer)
+
+    def is_enough(self) -> bool:
+        return self.outbid is not None or MajorityInquiry.is_enough(self)
+
+
+class Round:
+    """An attempt to decide the next conditional write of a file.
+
+    `blank` has the file and the ballot. `since` is the moment of `WorkInFlight` at which the round
+    began, and `until` its deadline. The methods raise `RoundLost`, `QuorumNotMet` and
+    `StorageFull`.
+    """
+
+    def __init__(
+        self,
+        replicas: Replicas,
+        blank: Proposal,
+        quorum: QuorumOptions,
+        since: int,
+        until: float,
+    ) -> None:
+        self._replication = replication = replicas.replication
+        self._preferences, self._until = replicas.preferences, until
+        self.blank, self.quorum, self.since = blank, quorum, since
+        self.record_id = (blank.bucket_id, blank.key)
+        self._layout = replication.view.layout
+        self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
+        self._voters: dict[str, PeerReply] = {}
+        """The last replies of the owners. Those that have answered are asked first again."""
+        self.copies: dict[str, Record] = {}
+        """The file's own record on each node that was asked, without content."""
+        self._hinted: dict[str, Record] = {}
+        self.known = EMPTY
+        """The merge of these records."""
+
+    async def prepare(self) -> Proposal | None:
+        """Get the promises of a majority. Return the proposal that must be completed first, if
+        any."""
+        view, op = self._replication.view, Prepare(*self.record_id, self.blank.ballot)
+        await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
+        accepted = []
+        for name, reply in self._voters.items():
+            assert isinstance(reply, Promised)
+            self.copies[name] = reply.record
+            if reply.proposal is not None:
+                accepted.append(reply.proposal)
+        for name, copy in self._hinted.items():
+            self.copies[name] = self.copies.get(name, EMPTY).merge(copy, latest=True)
+        for copy in self.copies.values():
+            self.known = self.known.merge(copy, latest=True)
+        self.known = self.known.newest()
+        if decided_ballot(self.known) >= self.blank.ballot:
+            raise RoundLost(decided_ballot(self.known))
+        found = open_proposal(self.known, accepted)
+        return found and msgspec.structs.replace(found, ballot=self.blank.ballot)
+
+    def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
+        """Return a promise when the members that keep hints for its owner have answered too.
+
+        If one of them is unreachable, the round is lost, unless other owners make a majority first.
+        A later round succeeds once the owner has learned that the member is down.
+        """
+        clock = self._replication.clock
+
+        async def read(holders: tuple[str, ...]) -> PeerReply:
+            try:
+                for name in holders:
+                    self._hinted[name] = await self._read_hinted(name)
+            except (PeerUnreachable, NotReady):
+                if clock.seconds() + 2 * HOLDER_RETRY_S >= self._until:
+                    raise
+                await deferLater(clock, HOLDER_RETRY_S)  # type: ignore[arg-type]
+                return Outbid(0)
+            return reply
+
+        if isinstance(reply, Promised) and reply.awaiting:
+            return Deferred.fromCoroutine(read(reply.awaiting))
+        return reply
+
+    async def _read_hinted(self, name: str) -> Record:
+        """Return the record of a hint holder. Wait for it only while it is believed to be up."""
+        view, poll = self._replication.view, Poll[str, ReadReply](self._replication.clock)
+        poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
+        while poll.open:
+            await poll.wait(PATIENCE_S)
+            if poll.open and not is_there(view, name):
+                raise PeerUnreachable(name, "holds hints for an owner, and is down")
+        if poll.errors:
+            raise poll.errors[name]
+        return poll.answers[name].record
+
+    async def decide(self, proposal: Proposal) -> dict[str, Context]:
+        """Have a majority accept a proposal, and then store it.
+
+        Return the nodes that have stored its record, each with its context.
+        """
+        view, op = self._replication.view, Accept(proposal)
+
+        def accept(name: str) -> Deferred[PeerReply]:
+            owner = view.replica(name)
+            if not has_chunks:
+                return owner.call(op)
+            return Deferred.fromCoroutine(with_chunks(view, owner, lambda: owner.call(op)))
+
+        has_chunks = bool(proposal.record.chunk_lists())
+        await self._ask(accept)
+        acks = []
+        for key, record in proposal.decision():
+            spread = self._store(key, record)
+            await spread.answered
+            acks.append(spread.acks)
+        return acks[0]
+
+    async def _ask(self, ask: Callable[[str], Deferred[PeerReply]]) -> None:
+        """Get the votes of a majority of the owners that the round began with."""
+        replication = self._replication
+        if replication.view.layout != self._layout:
+            raise RoundLost(0)
+        votes = _Vote(replication, ask, self._owners, self.since, first=self._voters)
+        await votes.run("write", self._until)
+        if votes.outbid is not None:
+            raise RoundLost(votes.outbid.ballot)
+        self._voters = dict(votes.answers)
+
+    def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
+        """Send a record to its present owners, of which a majority must store it."""
+        record_id, quorum = (self.blank.bucket_id, key), self.quorum
+        preference = self._preferences.preference_list(*record_id, quorum.copies, True)
+        most = max(needed for _, needed in preference.majorities.groups)
+        if quorum.w < most:  # The ring has grown since the request began.
+            quorum = attrs.evolve(quorum, w=most)
+        spread = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
+        spread.start(record)
+        return spread

@@ -1,0 +1,81 @@
+"""Ends the proposals that stay on this disk, because their node died or their client left.
+
+Each is completed or closed by a round that writes nothing of its own. So a write whose client got
+no answer does not take effect hours later, and no proposal keeps chunks or tombstones for ever.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from random import Random
+
+import attrs
+
+from dynamo.errors import DynamoError
+from dynamo.features.conditional_writes.acceptor import Acceptor
+from dynamo.features.conditional_writes.writer import ConditionalWriter
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.storage.records import proposal_rows
+from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.log import make_logger
+
+ROWS = 1000
+"""Proposals that one look finds. The others have their turn when these are gone."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class OldProposals(Task):
+    """The background task that ends a proposal if it finds it twice in a row."""
+
+    name = "proposals"
+    idle_s = 10.0
+
+    acceptor: Acceptor
+    writer: ConditionalWriter
+    node_state: NodeState
+    rng: Random
+    _seen: set[tuple[bytes, int]] = attrs.field(factory=set)
+    """The rows and ballots that the last look found."""
+
+    _due: list[bytes] = attrs.field(factory=list)
+
+    async def step(self) -> bool:
+        """End one proposal, or look for old ones. Return True if there is more to do now."""
+        if not self._due:
+            await self._look()
+            return bool(self._due)
+        records = self.acceptor.records
+        proposal = proposal_rows.read_row(records.engine.view(), self._due.pop())
+        try:
+            if proposal is not None:
+                decided = await self.writer.close(proposal)
+                record_id = proposal.bucket_id, proposal.key
+                await records.submit(
+                    lambda txn, effects: proposal_rows.close_proposal(
+                        txn, effects, *record_id, decided
+                    ),
+                    frees_space=True,
+                )
+        except DynamoError as error:
+            log.debug("A proposal stays for now: {why}", why=error)
+        if self._due:
+            return True
+        self._seen.clear()
+        return False
+
+    async def _look(self) -> None:
+        acceptor = self.acceptor
+        rows = islice(proposal_rows.walk(acceptor.records.engine.view()), ROWS)
+        found = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
+        if acceptor.has_forgotten or any(not ballot for _, ballot in found):
+            log.error(
+                "The disk has damaged a vote on a conditional write. This node compares its data "
+                "with the other owners, and votes again after that. If this recurs, check the disk."
+            )
+            await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
+            await acceptor.drop_damage()
+            return
+        self._due, self._seen = sorted(row for row, _ in found & self._seen), found

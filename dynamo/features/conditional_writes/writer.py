@@ -1,0 +1,355 @@
+"""Writes that happen only if a condition holds for the current version of their file.
+
+A request runs rounds (`dynamo.features.conditional_writes.rounds`) until its fate is certain. Each
+round first completes what an earlier one may have decided. Then it finds the request stored or
+refused already, or it tests the condition and proposes the outcome. A node runs one round at a time
+for each file. docs/internals/features/conditions.md says why the answers are exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TypeVar
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from dynamo.bounds import backoff
+from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
+from dynamo.features.conditional_writes.key_locks import KeyLocks
+from dynamo.features.conditional_writes.rounds import Round, RoundLost
+from dynamo.features.conditional_writes.rules import proposals
+from dynamo.features.conditional_writes.rules.ballots import BallotClock
+from dynamo.features.versioning.reader import find_newest, find_tries
+from dynamo.features.versioning.rules.file_versions import (
+    FileVersion,
+    make_delete_marker,
+    versioning_of,
+)
+from dynamo.kernel.coordinator.client_disconnects import require_client
+from dynamo.kernel.coordinator.extension_points import ConditionalOrder
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import STRICT, WriteResult
+from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.conditions import Guard, Refusal
+from dynamo.kernel.model.formats.authors import with_author
+from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import (
+    REPLACED_IF_DECIDED_MAX,
+    REPLACED_MAX,
+    Context,
+    Record,
+    RecordId,
+    Version,
+    make_draft,
+)
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
+
+PAUSE_S = (0.002, 0.1)
+"""Shortest and longest pause after a lost round. The pause is random, and doubles each time."""
+
+EARLIER_TRY_MS = 60_000
+"""Time before a client's retry in which its first try is taken to have run, in milliseconds."""
+
+T = TypeVar("T")
+
+
+@attrs.define
+class _Request:
+    """An order in progress."""
+
+    order: ConditionalOrder
+    draft: Version | None
+    """None for a delete."""
+
+    began: int
+    """A stamp that is lower than that of any version which a try of the request has made."""
+
+    has_proposed: bool = False
+
+    @property
+    def write(self) -> bytes:
+        """Return the id that all tries of the request share."""
+        return self.order.attempt.write
+
+    @property
+    def may_have_proposal(self) -> bool:
+        """Return True if this or another try of the request may have made a proposal."""
+        return self.has_proposed or not self.order.attempt.first
+
+
+@attrs.define(eq=False)
+class ConditionalWriter:
+    """The coordinator's `ConditionalWrites`."""
+
+    replicas: Replicas
+    _ballots: BallotClock = attrs.field(factory=BallotClock)
+    _locks: KeyLocks = attrs.field(factory=KeyLocks)
+
+    def is_offered(self, bucket: Bucket) -> bool:
+        """Return True if writes to this bucket can have a condition."""
+        quorum = self.replicas.quorum_for(bucket, STRICT, "write")
+        return quorum.is_exact and self.replicas.view.protocol.all_speak(CONDITIONAL_WRITES)
+
+    async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
+        """Refuse an order before its body is read, if that is possible and saves much.
+
+        Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
+        """
+        bucket, quorum = self._settings(order)
+        if not quorum.is_exact:
+            raise NotOffered(
+                "Conditional writes need a bucket with conflicts: latest and quorum: strict, and a "
+                "majority of its copies for w. Buckets that are made through S3 have that. Change "
+                "these settings, and do not weaken them in the request."
+            )
+        protocol = self.replicas.view.protocol
+        if not protocol.all_speak(CONDITIONAL_WRITES):
+            older = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
+            raise NotOffered(
+                f"Conditional writes need release 0.2 or later on all nodes. Upgrade {older}."
+            )
+        if is_large:
+            await self._refuse_by_read(order, bucket, quorum)
+
+    async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
+        """Store `draft`, or delete the file, if the condition holds.
+
+        Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
+        effect. After other errors, it may.
+        """
+        replicas, (bucket, quorum) = self.replicas, self._settings(order)
+        earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
+        request = _Request(order, draft, replicas.stamp() - earlier)
+        record_id = (bucket.bucket_id, order.key.encode())
+        until = replicas.clock.seconds() + quorum.timeout
+        await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
+        async with self._locks.of(record_id):
+            require_client(order.client_left)
+            if replicas.clock.seconds() < until and self._fails_here(order, bucket):
+                await self._refuse_by_read(order, bucket, quorum)
+            return await self._run(record_id, quorum, until, lambda one: self._go_on(request, one))
+
+    async def close(self, proposal: Proposal) -> int:
+        """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
+        replicas, table = self.replicas, self.replicas.buckets.table
+        bucket = table.live.get(proposal.bucket_id)
+        if bucket is None and proposal.bucket_id not in table.gone:
+            raise NotReady("The bucket of a proposal is unknown here, or may be undeleted.")
+        if bucket is None or bucket.properties.conflicts != "latest":
+            return proposal.ballot
+        quorum = replicas.quorum_for(bucket, STRICT, "write")
+
+        async def decide_nothing(one: Round) -> int:
+            await self._confirm(one)
+            await one.decide(one.blank)
+            return one.blank.ballot
+
+        record_id = (proposal.bucket_id, proposal.key)
+        self._ballots.observe(replicas.wall_ms(), proposal.ballot)
+        async with self._locks.of(record_id):
+            until = replicas.clock.seconds() + quorum.timeout
+            return await self._run(record_id, quorum, until, decide_nothing)
+
+    async def _run(
+        self,
+        record_id: RecordId,
+        quorum: QuorumOptions,
+        until: float,
+        go_on: Callable[[Round], Awaitable[T]],
+    ) -> T:
+        """Return the result of `go_on` for the first round that finds no proposal open and is not
+        lost."""
+        replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
+        while replicas.clock.seconds() < until:
+            blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
+            since = in_flight.enter()
+            try:
+                one = Round(replicas, blank, quorum, since, until)
+                unfinished = await one.prepare()
+                if unfinished is None:
+                    return await go_on(one)
+                await one.decide(unfinished)
+                continue
+            except RoundLost as lost:
+                self._ballots.observe(replicas.wall_ms(), lost.ballot)
+            finally:
+                in_flight.leave(since)
+            losses += 1
+            longest = backoff(losses + 1, *PAUSE_S)
+            await deferLater(replicas.clock, replicas.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
+        raise NotReady("Too many clients write this file at the same time. Try again.")
+
+    def _settings(self, order: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
+        """Return the present state of the bucket, and the options of a write to it."""
+        bucket = self.replicas.latest_of(order.bucket)
+        return bucket, self.replicas.quorum_for(bucket, order.options, "write")
+
+    def _remembered(self) -> int:
+        """Return how many replaced conditional writes of a file all members remember."""
+        is_new = self.replicas.view.protocol.all_speak(HOSTS_AND_FEEDS)
+        return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
+
+    async def _go_on(self, request: _Request, one: Round) -> WriteResult:
+        """End a request in a round that a majority has promised."""
+        order, known = request.order, one.known
+        bucket, quorum = self._settings(order)
+        if not quorum.is_exact or quorum.copies != one.quorum.copies:
+            raise NotReady("The settings of the bucket have changed during this write. Try again.")
+        if known.has_write(request.write):
+            return await self._earlier_answer(request, bucket, one)
+        refusal = proposals.earlier_refusal(known, request.write)
+        if refusal is not None:
+            await self._confirm(one)
+            raise _error(refusal, bucket, order)
+        may_have_proposal = request.may_have_proposal
+        if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
+            raise NotReady(
+                "The file was written so often since this request began that nobody knows if the "
+                "request was among these writes. Read the file before you write it again."
+            )
+        newest = None
+        if versioning_of(bucket.properties):
+            # The new version has a record of its own, and so it does not carry this one along.
+            await self._confirm(one)
+            newest = await self._newest(bucket, order.key, quorum)
+            current = _current(newest)
+        else:
+            current = next(iter(known.siblings()), None)
+        refusal = order.condition(current)
+        if refusal is None:
+            return await self._propose(request, bucket, one, newest)
+        await self._confirm(one)
+        if may_have_proposal:
+            stamp = self.replicas.stamp(after=known.newest_stamp())
+            await one.decide(proposals.propose_refusal(one.blank, request.write, refusal, stamp))
+        raise _error(refusal, bucket, order)
+
+    async def _propose(
+        self, request: _Request, bucket: Bucket, one: Round, newest: FileVersion | None
+    ) -> WriteResult:
+        """Propose the version of a request whose condition holds."""
+        replicas, known, versioning = self.replicas, one.known, versioning_of(bucket.properties)
+        if versioning != "Enabled" and not proposals.has_place(known):
+            raise NotReady(
+                "The file was deleted while its bucket kept siblings. It takes conditional writes "
+                "when all members have forgotten it, which needs all of them up. Try again later."
+            )
+        draft = request.draft
+        if draft is None:
+            draft = make_delete_marker(request.write)
+            if not versioning:
+                draft = make_draft(write=request.write, size=0, etag="", deleted=True)
+            draft = with_author(draft, request.order.author)
+        if bucket.bucket_id in replicas.buckets.table.doubtful:
+            draft = isolated_writes.mark(draft)
+        after = known.newest_stamp()
+        if newest is not None:
+            after = max(after, newest.stamp, newest.version.stamp)
+        stamp = replicas.stamp(after=after)
+        proposal = proposals.propose_version(one.blank, draft, stamp, known, versioning, newest)
+        require_client(request.order.client_left)
+        if not request.may_have_proposal:
+            request.began = stamp - 1
+        request.has_proposed = True
+        acks = await one.decide(proposal)
+        return self._result(request, proposal.record, acks, proposal.version_id)
+
+    async def _earlier_answer(self, request: _Request, bucket: Bucket, one: Round) -> WriteResult:
+        """Return the answer to a request that another round has stored."""
+        await self._confirm(one)
+        record, version_id = one.known, ""
+        if versioning_of(bucket.properties):
+            quorum = self._for_reads(one.quorum)
+            _, tries = await find_tries(
+                self.replicas, bucket.bucket_id, quorum, request.order.key, request.write
+            )
+            version_id, record = tries[0] if tries else ("", record)
+        acks = {name: copy.context for name, copy in one.copies.items()}
+        return replace(self._result(request, record, acks, version_id), is_repeated=True)
+
+    def _result(
+        self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
+    ) -> WriteResult:
+        """Return the answer for the client, even if its version was replaced since."""
+        made = record.version_of(request.write)
+        if request.draft is None:
+            made = None
+        elif made is None or made.deleted:
+            stamp = record.replaced.get(request.write, request.began)
+            made = request.draft.named(ACTOR, 0, stamp).strip()
+        return WriteResult(
+            coordinator=self.replicas.view.name,
+            clocks=acks,
+            replicas=tuple(acks),
+            context=record.context,
+            version=made,
+            version_id=version_id,
+        )
+
+    async def _confirm(self, one: Round) -> None:
+        """Return when a majority has the record that the round has found."""
+        await self.replicas.write_back.confirm(
+            one.record_id, one.known, one.copies, one.quorum, one.since
+        )
+
+    # Refusing by a read. That disturbs no round of another node.
+
+    def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
+        """Return True if the condition does not hold for this node's copy of the file."""
+        if versioning_of(bucket.properties):
+            return True  # The file's own record does not tell, so a read has to.
+        records = self.replicas.replication.records
+        try:
+            mine = records.read_if_loaded(bucket.bucket_id, order.key.encode())
+        except Corrupt:
+            return False
+        return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None
+
+    async def _refuse_by_read(
+        self, order: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
+    ) -> None:
+        """Raise the error for an order if a read shows that its condition does not hold."""
+        if not order.attempt.first:
+            return  # Another try may have made a proposal.
+        if versioning_of(bucket.properties):
+            refusal = order.condition(_current(await self._newest(bucket, order.key, quorum)))
+        else:
+            record_id = (bucket.bucket_id, order.key.encode())
+            with self.replicas.in_flight.work() as since:
+                found = await self.replicas.reader.read(*record_id, self._for_reads(quorum), False)
+                refusal = order.condition(next(iter(found.record.siblings()), None))
+                if refusal is not None:
+                    await self.replicas.write_back.confirm(
+                        record_id, found.record, found.records, quorum, since
+                    )
+        if refusal is not None:
+            raise _error(refusal, bucket, order)
+
+    async def _newest(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> FileVersion | None:
+        return (await find_newest(self.replicas, bucket, self._for_reads(quorum), key))[0]
+
+    def _for_reads(self, quorum: QuorumOptions) -> QuorumOptions:
+        """Return the options of a write as those for a read of a majority."""
+        n = min(quorum.copies, len(self.replicas.view.ring.hosts))
+        return attrs.evolve(quorum, n=n, kept=n, r=majority(n))
+
+
+def _current(newest: FileVersion | None) -> Version | None:
+    return None if newest is None or newest.is_delete_marker else newest.version
+
+
+def _error(refusal: Refusal, bucket: Bucket, order: ConditionalOrder) -> Exception:
+    if isinstance(order.condition, Guard):
+        return order.condition.error()
+    if refusal == "missing":
+        return NoSuchFile(bucket.name, order.key)
+    return PreconditionFailed(
+        "The file is not as the request's condition expects, so nothing was changed. Read the "
+        "file, and decide again."
+    )

@@ -1,0 +1,25 @@
+"""Erasure coding: large files are converted from N replicas to k+m fragments in the background.
+
+Writes are replicated as in any bucket. A member frees a replica, or a misplaced fragment, only
+after all planned holders have confirmed their fragments (docs/internals/features/codes.md).
+
+The feature plugs in through a `CommitHook`, four `Task`s, peer messages, routes, and the extension
+points `CodedFiles`, `ChunkRebuilder`, `FragmentSource` and `KeptData`. The kernel defines the
+format of fragments (`dynamo.kernel.model.formats.fragments`).
+
+    service                assembles the feature
+    api, status            the routes, and the data that they report
+    cli_output             the options and tables of the command line
+    plans                  the current scheme and holders of each bucket
+    forecasts, usage       predicted and measured disk space
+    holder, holder_client  the two sides of the request to store a fragment
+    fragment_builder       builds this member's fragments from `stripes` and `parity`
+    reader                 reads chunks for `downloads`; `chunk_lookup` locates them
+    conversion             the task that frees replicas; `capacity` decides whether it fits
+    low_space_conversion   converts files one by one on nearly full disks
+    repair                 the task that rebuilds lost fragments
+    rebalance              the task that checks local fragments, and hands over misplaced ones
+    garbage_collection     the task that frees the fragments of replaced and deleted files
+    scanner                the base of the first three tasks
+    rules/                 schemes, placement, parity, forecasts and problems, without I/O
+"""

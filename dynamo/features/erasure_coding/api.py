@@ -1,0 +1,357 @@
+"""The routes that set the code of a bucket, and show what it saves and where fragments lie."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Annotated, Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
+
+from dynamo.errors import BadRequest, NotReady, Refused, Replaced, SettingsFull
+from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.messages import FragmentsReply
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.descriptions import (
+    count_spare,
+    describe_code,
+    describe_file,
+    describe_risk,
+)
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.scheme import (
+    AFTER_S_MAX,
+    CODE,
+    OFF,
+    Setting,
+    read_code,
+    setting_of,
+)
+from dynamo.features.erasure_coding.status import PATIENCE_S, CodedTotal, CodeStatus
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.route_description import Named, about, describe
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import is_id, record_key
+from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.kernel.redundancy.rules.shards import Location
+from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.kernel.wire.redundancy_messages import FileRef
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
+from dynamo.rest.permissions import rights_of
+from dynamo.text.phrases import spoken_count, spoken_names
+
+_TRIAL: Named = {"code": about(str, "Describe this code, such as `4+2`, in place of the bucket's.")}
+_OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
+
+_LESS_SAFE = Refused("code_less_safe", "The code survives less than the copies do.")
+_NO_ROOM = Refused("too_little_room", "The coded files would no longer fit.")
+_TOO_OLD = Refused("members_too_old", "A member runs a release that knows no codes.")
+
+
+class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
+    """The code of a bucket. What is left out stays as it is."""
+
+    code: Annotated[str, Meta(description='a code such as "4+2", or "off"')] | UnsetType = UNSET
+    """K+M: K data fragments, and M for parity. `off` brings full copies back."""
+
+    after_s: Annotated[int, Meta(ge=0, le=AFTER_S_MAX, description="seconds")] | UnsetType = UNSET
+    """The age from which a file is coded. At first it is an hour."""
+
+    force: bool = False
+    """True to take a code that survives less than the copies do, or with which a disk fills."""
+
+    def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
+        """Return the new setting. Raises `BadRequest`."""
+        old, copies = setting_of(properties), properties.n or default_copies
+        after_s = old.after_s if self.after_s is UNSET else self.after_s
+        new = read_code(old.code if self.code is UNSET else self.code, after_s)
+        if new.k == 1 and self.after_s is not UNSET:
+            raise BadRequest("bad_code", "Without a code no file is coded, whatever its age.")
+        if new.code != old.code:
+            _require_fitting(new, copies)
+        return new
+
+
+class _Code(msgspec.Struct):
+    """The code of a bucket, and what it does on this cluster. Sizes concern files above 1 MiB."""
+
+    bucket: str
+    code: str
+    """The code that the bucket asks for, or `off`."""
+
+    after_s: int
+    in_use: str
+    """The code that the machines and zones allow now. `off` stands for full copies."""
+
+    machines: int
+    """The machines in the ring. The code that is asked for needs K+M."""
+
+    survives: int
+    """The machines that a large file can lose, with the code in use."""
+
+    disk_per_byte: float
+    """The room that each byte of a very large file takes, with the code in use."""
+
+    copies: int
+    """The full copies that a file has without a code."""
+
+    needs_force: bool
+    """True if the code that is asked for survives fewer nodes or zones than full copies."""
+
+    says: str
+    """Sentences that say what large files take and survive."""
+
+    coded_bytes: int = 0
+    """The size of the files that lie in fragments."""
+
+    waiting_bytes: int = 0
+    """The size of the large files that still have full copies, such as the young ones."""
+
+    saved_bytes: int = 0
+    """The disk space that replicas of the coded files would take, less what all fragments take now.
+    It is negative if the fragments take more."""
+
+    saved_exact: bool = True
+    """False if `saved_bytes` is an estimate, for example from a sample of a large bucket."""
+
+    exact: bool = True
+    """False if members did not answer, or have not counted all their files yet."""
+
+    busy: bool = False
+    """True while members check, make or move fragments."""
+
+    checking: bool = False
+    """True until each coded file is known to have its fragments on the holders that are up."""
+
+    waits_for: str = ""
+    """The reason why some of that work cannot be done now."""
+
+
+class _Codes(msgspec.Struct):
+    """The buckets that have a code, or had one."""
+
+    buckets: list[_Code]
+
+
+class _Fragment(msgspec.Struct):
+    """A fragment of a file."""
+
+    node: str
+    member: str
+    """The process or disk of the node, such as `n1/2`."""
+
+    k: int
+    index: int
+    """Fragments below `k` are data, and the others parity. With k = 1, each is a full copy."""
+
+    state: Literal["there", "missing", "damaged", "away", "moving"]
+    """`away` if the member did not answer. `moving` if it is freed when the holders have theirs."""
+
+
+class _CodedVersion(msgspec.Struct):
+    """A large version of a file."""
+
+    id: str
+    coded: bool
+    """True if an owner has freed its full copy."""
+
+    copies: list[str]
+    """The members that still have a full copy."""
+
+    fragments: list[_Fragment]
+    spare: int = 0
+    """The members that its content can lose now. It is negative if it cannot be read."""
+
+    says: str = ""
+    """Sentences that say how the version lies. Empty if no code concerns it."""
+
+
+class _Fragments(msgspec.Struct):
+    """The fragments of a file."""
+
+    in_use: str
+    versions: list[_CodedVersion]
+    """Several if the file has siblings, and none if it is small or does not exist."""
+
+
+@attrs.define(eq=False)
+class CodesApi:
+    """The routes `/v1/codes`, and `code` and `fragments` below a bucket."""
+
+    coordinator: Coordinator
+    plans: Plans
+    status: CodeStatus
+    forecasts: Forecasts
+    app = ApiRoutes()
+
+    @app.route("/v1/codes", methods=["GET"])
+    @describe("Buckets", needs="any key", answers={200: _Codes})
+    async def list_codes(self, request: Request) -> Answer:
+        """Get the code of each bucket that has one, and what it saves."""
+        read_query(request, NO_PARAMETERS)
+        buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
+        buckets = list(filter(rights_of(request).sees, buckets))
+        return json_answer(_Codes(await self._describe(buckets)))
+
+    @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
+    @describe("Buckets", needs="see bucket", query=_TRIAL, answers={200: _Code})
+    async def get_code(self, request: Request, bucket: str) -> Answer:
+        """Get the erasure code of a bucket, or what another one would do."""
+        given = read_query(request, _TRIAL)
+        found = await self.coordinator.find_bucket(decode_bucket(bucket))
+        if "code" not in given:
+            return json_answer((await self._describe([found]))[0])
+        plan = self.plans.make(found)
+        # An unescaped plus arrives as a space.
+        setting = read_code(given["code"].replace(" ", "+"), plan.setting.after_s)
+        _require_fitting(setting, plan.copies)
+        return json_answer(_code_json(self._try(found, setting)))
+
+    @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
+    @describe(
+        "Buckets",
+        needs="configure",
+        headers=RETRY,
+        body=_CodeChange,
+        answers={200: _Code},
+        errors=(_LESS_SAFE, _NO_ROOM, _TOO_OLD, Replaced, SettingsFull),
+    )
+    async def set_code(self, request: Request, bucket: str) -> Answer:
+        """Set the erasure code of a bucket. Its large files are coded in the background."""
+        name, protocol = decode_bucket(bucket), self.plans.view.protocol
+        change = await read_json(request, _CodeChange, code="bad_code", what="code")
+        found = await self.coordinator.find_bucket(name)
+        copies = self.plans.records.buckets.default_copies
+        wanted = change.apply_to(found.properties, copies)
+        if wanted.code != setting_of(found.properties).code and not change.force:
+            await self._require_safe(self._try(found, wanted))
+
+        def edit(properties: BucketProperties) -> dict[str, str]:
+            new = change.apply_to(properties, copies)
+            if new.k > 1 and not protocol.all_speak(CODED_FILES):
+                old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
+                raise Refused(_TOO_OLD.code, f"Upgrade {old} first. Codes need release 0.4.")
+            return {} if new.text == (properties.document(CODE) or OFF) else {CODE: new.text}
+
+        changed = await self.coordinator.change_documents(
+            name, edit, attempt=read_attempt(request), client_left=request.has_client_left
+        )
+        return json_answer((await self._describe([changed]))[0])
+
+    @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
+    @describe("Cluster", needs="read", query=_OF_VERSION, answers={200: _Fragments})
+    async def list_fragments(self, request: Request, bucket: str, key: str) -> Answer:
+        """Get the fragments of a file, and the members that have them."""
+        coordinator, path = self.coordinator, decode_key(key)
+        version_id = read_query(request, _OF_VERSION).get("version_id", "")
+        if version_id and not is_id(version_id):
+            raise BadRequest("bad_parameter", "version_id must be the id of a version.")
+        found = await coordinator.find_bucket(decode_bucket(bucket))
+        if version_id:
+            stored = record_key(path, version_id)
+        else:
+            quorum = coordinator.replicas.quorum_for(found, RequestOptions(), "look-up")
+            stored = await coordinator.files_of(found, path).locate(found, path, quorum)
+        plan = self.plans.make(found)
+        replies = await self.status.find_fragments(plan, stored.encode())
+        if not replies.keys() & self.plans.owners(plan, stored.encode()):
+            raise NotReady("No owner of the file has answered.")
+        contents = sorted({each[1] for reply in replies.values() for each in reply.versions})
+        files = [FileRef(plan.bucket_id, stored.encode(), content) for content in contents]
+        located = await self.forecasts.redundancy.locator.locate(files, PATIENCE_S)
+        versions = _versions_json(
+            plan, stored.encode(), replies, dict(zip(contents, located, strict=True))
+        )
+        return json_answer(_Fragments(plan.in_use, versions))
+
+    def _try(self, bucket: Bucket, setting: Setting) -> CodePlan:
+        """Return the plan that a bucket would have with another setting."""
+        properties = bucket.properties.with_documents(bucket.revision + 1, {CODE: setting.text})
+        return self.plans.make(replace(bucket, properties=properties))
+
+    async def _require_safe(self, plan: CodePlan) -> None:
+        """Raise `Refused` if a new plan survives less than full copies, or would fill a disk."""
+        if plan.is_less_safe:
+            why = f"{describe_risk(plan)} If that is what you want, ask again with force."
+            raise Refused(_LESS_SAFE.code, why)
+        forecast = await self.forecasts.forecast()
+        if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
+            raise Refused(_NO_ROOM.code, f"{why} Make room first, or ask again with force.")
+
+    async def _describe(self, buckets: list[Bucket]) -> list[_Code]:
+        plans = [self.plans.make(bucket) for bucket in buckets]
+        coded = [plan for plan in plans if plan.bucket.properties.document(CODE)]
+        totals = await self.status.totals(coded) if coded else {}
+        return [_code_json(plan, totals.get(plan.bucket_id)) for plan in plans]
+
+
+def _require_fitting(setting: Setting, copies: int) -> None:
+    if setting.m >= copies:
+        raise BadRequest(
+            "bad_code",
+            f"The record that names a file's fragments has {spoken_count(copies, 'copy', 'copies')}"
+            f" in this bucket, so {setting.code} could not survive the loss of "
+            f"{spoken_count(setting.m, 'node')}. Raise n to {setting.m + 1} first.",
+        )
+
+
+def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
+    setting, copies = plan.setting, min(plan.copies, len(plan.ring.hosts))
+    code = _Code(
+        bucket=plan.bucket.name,
+        code=setting.code,
+        after_s=setting.after_s,
+        in_use=plan.in_use,
+        machines=len(plan.ring.hosts),
+        survives=plan.survives,
+        disk_per_byte=round(plan.disk_per_byte, 2),
+        copies=copies,
+        needs_force=plan.is_less_safe,
+        says=describe_code(plan),
+    )
+    if total is not None:
+        code.exact, code.busy, code.waits_for = total.is_exact, total.is_busy, total.why
+        code.checking = total.is_checking
+    if total is not None and plan.k > 1:
+        code.coded_bytes, code.waiting_bytes = total.coded, total.waiting
+        code.saved_bytes = total.saved
+        code.saved_exact = total.is_exact and total.is_measured
+    return code
+
+
+def _versions_json(
+    plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply], located: dict[bytes, Location]
+) -> list[_CodedVersion]:
+    versions: dict[tuple[str, bytes], _CodedVersion] = {}
+    for name, reply in sorted(replies.items()):
+        for version_id, content, is_coded in reply.versions:
+            shown = versions.setdefault(
+                (version_id, content), _CodedVersion(version_id, False, [], [])
+            )
+            shown.coded |= is_coded
+            shown.copies += [] if is_coded else [name]
+    for (_, content), shown in versions.items():
+        held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
+        shown.spare = count_spare([(k, index) for _, k, index in held], len(shown.copies))
+        location = located[content]
+        if replies.keys() <= location.holdings.keys():  # Release 0.4.0 tells only of its rows.
+            shown.spare = location.spare
+        shown.says = describe_file(plan, shown.spare, [k for _, k, _ in held], is_coded=shown.coded)
+        for name, index in plan.holders(key).items() if held or shown.coded else ():
+            there = _Fragment(host_of(name), name, plan.k, index, "there")
+            if (name, plan.k, index) not in held:
+                there.state = "missing" if name in replies else "away"
+            elif name in location.damaged_members:
+                there.state = "damaged"
+            held.discard((name, plan.k, index))
+            shown.fragments.append(there)
+        shown.fragments += [_Fragment(host_of(n), n, k, i, "moving") for n, k, i in sorted(held)]
+    return list(versions.values())

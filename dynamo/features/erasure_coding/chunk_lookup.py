@@ -1,0 +1,102 @@
+"""Tells other members which chunks and fragments of a key this one has."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Protocol
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.features.erasure_coding.messages import (
+    FindChunks,
+    FoundReply,
+    FragmentsReply,
+    ListFragments,
+    Stripe,
+)
+from dynamo.features.erasure_coding.rules.scheme import K_MAX, large_versions
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.formats.fragments import Cut, Fragment, content_id
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.records import fragment_rows, record_rows
+from dynamo.kernel.storage.records.record_store import RecordStore
+
+WINDOW = 256
+"""Chunks of a file that one reply describes, besides those of the stripe before them."""
+
+
+class RowKeeper(Protocol):
+    """The task that mends rows: `dynamo.features.erasure_coding.rebalance.FragmentMoving`."""
+
+    def look_at(self, bucket_id: bytes, row: bytes) -> None: ...
+
+
+@attrs.define(eq=False)
+class Finder:
+    """The handlers of `FindChunks` and `ListFragments`. Another thread reads the rows."""
+
+    view: ClusterView
+    records: RecordStore
+    moving: RowKeeper
+
+    async def find(self, op: FindChunks) -> FoundReply:
+        corrupt: list[bytes] = []
+        work = partial(self._find, op, self.view.layout.version, corrupt)
+        reply = await self.records.preloader.call(work)
+        for row in corrupt:
+            self.moving.look_at(op.bucket_id, row)
+        return reply
+
+    def describe(self, op: ListFragments) -> Deferred[FragmentsReply]:
+        return self.records.preloader.call(partial(self._describe, op))
+
+    def _find(self, op: FindChunks, layout: int, corrupt: list[bytes]) -> FoundReply:
+        fragments: dict[tuple[int, int], None] = {}
+        chunks: dict[bytes, None] = {}
+        stripes: list[Stripe] = []
+        cuts: list[Cut] = []
+        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt):
+            if op.digest not in fragment.chunks:
+                continue
+            at, k = fragment.chunks.index(op.digest), fragment.k
+            first, stop = max(at - K_MAX, 0) // k, (at + WINDOW) // k + 1
+            own = fragment.own_chunks[first:stop]
+            fragments[k, fragment.index] = None
+            cuts += [fragment.cut] if fragment.cut else []
+            if fragment.index < k:
+                chunks |= dict.fromkeys(own)
+            else:
+                stripes += [_stripe(fragment, first + n) for n in range(len(own))]
+        return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts))
+
+    def _describe(self, op: ListFragments) -> FragmentsReply:
+        view = self.records.engine.view()
+        record = record_rows.look(view, record_rows.RECORDS, op.bucket_id, op.key).record
+        versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
+        rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
+        sound = [row for row in list(rows) if fragment_rows.read_sound_row(view, row) is not None]
+        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, sound)))
+
+
+def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) -> Iterator[Fragment]:
+    """Yield the fragments of a key on this disk, and add its corrupt rows to `corrupt`.
+
+    A full copy counts as a fragment with k = 1.
+    """
+    for table in record_rows.TABLES:
+        for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
+            yield Fragment(key, chunks, 1, 0)
+    for row in list(fragment_rows.rows_under(view, fragment_rows.prefix_of(bucket_id, key))):
+        if (fragment := fragment_rows.read_sound_row(view, row)) is not None:
+            yield fragment
+        else:
+            corrupt.append(row)
+
+
+def _stripe(fragment: Fragment, number: int) -> Stripe:
+    k = fragment.k
+    part = slice(number * k, (number + 1) * k)
+    parity = fragment.parity[number]
+    return Stripe(k, fragment.data_chunks[part], fragment.sizes[part], fragment.index, parity)

@@ -1,0 +1,164 @@
+"""Frees the full copies of large files that are old enough, when all their fragments are safe.
+
+Each owner does so for itself. Its walks also count the bytes that are coded and that wait.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+
+import attrs
+
+from dynamo.features.erasure_coding.holder_client import Verdict, wait_for
+from dynamo.features.erasure_coding.low_space_conversion import convert
+from dynamo.features.erasure_coding.messages import CodedFile
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.scheme import large_versions
+from dynamo.features.erasure_coding.scanner import (
+    PAGE_ROWS,
+    Walk,
+    Walker,
+    read_page,
+    read_versions,
+    worst,
+)
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.membership.cluster_clock import AgreedClock
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.record_rows import mark_coded
+from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.text.phrases import spoken_names
+
+
+@attrs.define(eq=False, slots=False)
+class Coding(Walker):
+    """The task that turns this member's copies into coded versions."""
+
+    name = "coding"
+
+    agreed_clock: AgreedClock
+    totals: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
+    """The bytes `coded`, `stored` and `waiting` of each bucket that was walked to its end."""
+
+    _counted: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
+    """The same for the keys that the present walk has passed."""
+
+    def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
+        """Count a commit of an owned record, and note when its versions are due."""
+        walk, after = self.walks.get(plan.bucket_id), large_versions(key, new)
+        if walk is None:
+            return
+        totals = [self.totals.get(plan.bucket_id)]
+        if walk.cursor is not None and key < walk.cursor:
+            totals.append(self._counted[plan.bucket_id])
+        for total in totals:
+            if total is not None:
+                total.update(_count(walk.plan, after))
+                total.subtract(_count(walk.plan, large_versions(key, old)))
+        self.agenda.discard((plan.bucket_id, key))
+        self.troubles.pop((plan.bucket_id, key), None)
+        self._note(plan, key, after)
+
+    def walks_first(self) -> bool:
+        return True  # Operators want to know how much waits.
+
+    def begin_walk(self, walk: Walk) -> None:
+        super().begin_walk(walk)
+        self._counted[walk.plan.bucket_id] = Counter()
+
+    def members_changed(self, walk: Walk) -> None:
+        if walk.why:
+            super().members_changed(walk)
+
+    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+        records, plan = self.plans.records, walk.plan
+        await records.load_range(plan.bucket_id, start, PAGE_ROWS)
+        # As a job, the page has its place among the commits that `record_changed` counts.
+        found, following = await records.submit(
+            lambda txn, _: read_page(txn, plan.bucket_id, start), frees_space=True
+        )
+        for key, versions in found:
+            self._counted[plan.bucket_id].update(_count(plan, versions))
+            self._note(plan, key, versions)
+        if following is None:
+            self.totals[plan.bucket_id] = self._counted.pop(plan.bucket_id)
+        return following
+
+    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+        plans, protocol = self.plans, self.plans.view.protocol
+        keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
+        if keys and not protocol.all_speak(CODED_FILES):
+            old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
+            return dict.fromkeys(keys, Verdict("failed", f"{old} must run release 0.4 or later."))
+        verdicts = {key: found for key in keys if (found := self._hindrance(plan, key))}
+        keys = [key for key in keys if key not in verdicts]
+        if not keys:
+            return verdicts
+        await protocol.raise_oldest(CODED_FILES)
+        records = plans.records
+        read = await records.preloader.call(
+            lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
+        )
+        verdicts |= {key: Verdict("later") for key in keys if key not in read}
+        now_ms, due = self.agreed_clock.wall_ms(), []
+        for key, versions in read.items():
+            due += [(key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms]
+            self._note(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
+        return verdicts | await self._code(plan, due)
+
+    def _hindrance(self, plan: CodePlan, key: bytes) -> Verdict | None:
+        """Return a verdict if the copy of a key could not be freed now, whatever holders say."""
+        holders = plan.holders(key)
+        if away := self.plans.away(holders):
+            return wait_for(away)
+        return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
+
+    async def _code(self, plan: CodePlan, due: list[tuple[bytes, Version]]) -> dict[bytes, Verdict]:
+        """Have the fragments of these versions made, and free the copies of those that are kept."""
+        files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due]
+        verdicts: dict[bytes, list[Verdict]] = {}
+        kept: dict[bytes, list[str]] = {}
+        for (key, version), verdict in zip(
+            due, await convert(self.asker, plan, files), strict=True
+        ):
+            verdicts.setdefault(key, []).append(verdict)
+            if verdict.word == "kept":
+                kept.setdefault(key, []).append(version.id)
+        if not self.plans.are_current(plan.bucket_id, plan.terms):
+            return {}  # A walk under the new terms finds them again.
+        if kept:
+            job = partial(_mark_all, plan.bucket_id, kept)
+            for key, old, new in await self.plans.records.submit(job, frees_space=True):
+                self.record_changed(plan, key, old, new)
+        return {key: worst(each) for key, each in verdicts.items()}
+
+    def _note(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
+        """Put a key on the agenda for the time when the first of its full copies is old enough."""
+        due_ms = [_due_ms(plan, version) for version in versions if not version.coded]
+        if due_ms and plan.k > 1:
+            left_s = (min(due_ms) + 1 - self.agreed_clock.wall_ms()) / 1000
+            self.add((plan.bucket_id, key), self.clock.seconds() + left_s)
+
+
+def _due_ms(plan: CodePlan, version: Version) -> int:
+    return wall_ms_of(version.stamp) + 1000 * plan.setting.after_s
+
+
+def _count(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
+    total = Counter[str]()
+    for version in versions:
+        total["coded" if version.coded else "waiting"] += version.size
+        total["stored"] += plan.stored_bytes(version) if version.coded else 0
+    return total
+
+
+def _mark_all(
+    bucket_id: bytes, ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
+) -> list[tuple[bytes, Record, Record]]:
+    return [(key, *mark_coded(txn, effects, bucket_id, key, ids[key])) for key in ids]

@@ -1,0 +1,140 @@
+"""The place from which downloads and copies get the chunks of a file in a bucket with a code."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+import attrs
+
+from dynamo.errors import MissingChunks
+from dynamo.features.erasure_coding.reader import FragmentReader, Readers, RecentChunks
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.scheme import K_MAX
+from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkOrigin
+from dynamo.kernel.model.chunk_spans import ChunkSpan
+from dynamo.kernel.model.formats.fragments import Cut
+from dynamo.kernel.model.record import RecordId, Version
+from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.runtime.outcomes import all_results
+
+
+@attrs.define(eq=False)
+class CodedDownloads:
+    """The coordinator's `CodedFiles`."""
+
+    readers: Readers
+    recent: RecentChunks | None = None
+    is_in_place: Callable[[CodePlan], bool] = lambda plan: False
+    """Returns True if no fragment here has to move. Then those of others likely have not either."""
+
+    def origin(
+        self, record_id: RecordId, version: Version, copies: ChunkOrigin
+    ) -> tuple[ChunkOrigin, Sequence[str]]:
+        plans = self.readers.plans
+        if not (version.coded or record_id[0] in plans.watched):
+            return copies, ()
+        reader, plan = FragmentReader(self.readers, record_id, self.recent), plans.of(record_id[0])
+        if not version.coded or plan is None:
+            return _Copies(copies, reader, None), ()
+        holders, is_in_place = list(plan.holders(record_id[1])), self.is_in_place(plan)
+        keepers = holders if is_in_place else plans.near(*record_id)
+        count, cuts = -(-version.size // version.chunk_size), None
+        if count <= STRIPES_MAX * K_MAX:
+            up = sorted(filter(plans.view.is_healthy, holders), key=plans.view.name.__ne__)
+            cuts = _CutSearch(reader, up[0] if up and is_in_place else None)
+        if plan.k == 1:
+            return _Copies(copies, reader, cuts), keepers
+        last = (count - 1) // plan.k * plan.k
+        return _Fragments(copies, reader, cuts, holders[: plan.k], last), keepers
+
+
+@attrs.frozen
+class _CutSearch:
+    """Finds out if the last stripe of a file is cut."""
+
+    reader: FragmentReader
+    holder: str | None
+    """The one member to ask. None while the fragments may be of different codes."""
+
+    async def find(self, digest: bytes) -> list[Cut]:
+        """Return the cuts of the file with this chunk."""
+        await self.reader.find_cuts(digest, self.holder)
+        return list(self.reader.cuts)
+
+
+@attrs.define(eq=False)
+class _Copies:
+    """Full copies. Their owners may have freed them since the record was read."""
+
+    copies: ChunkOrigin
+    """Asks all members by the chunk's name. They may keep it for this download alone."""
+
+    reader: FragmentReader
+    cuts: _CutSearch | None
+    """None if the file cannot be cut."""
+
+    async def fetch(self, span: ChunkSpan) -> bytes:
+        with suppress(MissingChunks):
+            return await self.copies.fetch(span)
+        return (await self.reader.fetch(span.digest))[span.start : span.stop]
+
+    async def fetch_whole(self, digest: bytes) -> bytes:
+        with suppress(MissingChunks):
+            return await self.copies.fetch_whole(digest)
+        return await self.reader.fetch(digest)
+
+    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+        pieces: dict[bytes, list[bytes]] = {}
+        for cut in await self.cuts.find(digests[0]) if self.cuts and digests else ():
+            for digest in filter(digests.__contains__, cut.chunks):
+                pieces.setdefault(digest, []).extend(span.digest for span in locate(cut, digest))
+        return pieces
+
+
+@attrs.define(eq=False)
+class _Fragments(_Copies):
+    """Fragments. While each chunk is where the plan has it, a download costs no search."""
+
+    holders: Sequence[str]
+    """The holders of the data fragments, by index."""
+
+    last_stripe: int
+    """About the number of the chunk with which the last stripe begins."""
+
+    _is_astray: bool = False
+
+    async def fetch(self, span: ChunkSpan) -> bytes:
+        if not self._is_astray and (data := await self._ask_holders(span)) is not None:
+            return data
+        self._is_astray = True
+        return (await self.fetch_whole(span.digest))[span.start : span.stop]
+
+    async def fetch_whole(self, digest: bytes) -> bytes:
+        with suppress(MissingChunks):
+            return await self.reader.fetch(digest)
+        return await self.copies.fetch_whole(digest)
+
+    async def _ask_holders(self, span: ChunkSpan) -> bytes | None:
+        """Return a span from where the plan has it, or None."""
+        is_last = span.number >= self.last_stripe
+        for cut in await self.cuts.find(span.digest) if self.cuts and is_last else ():
+            if span.digest in cut.chunks:
+                spans = locate(cut, span.digest, span.start, span.stop)
+                found = await all_results(map(self._ask_holder, spans))
+                return None if None in found else b"".join(filter(None, found))
+        return await self._ask_holder(span)
+
+    async def _ask_holder(self, span: ChunkSpan) -> bytes | None:
+        shared, name = self.reader.shared, self.holders[span.number % len(self.holders)]
+        view, stop = shared.plans.view, span.stop
+        if not view.is_healthy(name):
+            return None
+        read = view.replica(name).read_chunk
+        asked = Inquiry(lambda _: read(span.digest, span.start, stop), [name], 1, shared.silence)
+        await asked.start(SILENT_S)
+        if asked.open:
+            self.reader.avoid(name)
+        data = asked.answers.get(name)
+        return data if data is not None and len(data) == span.stop - span.start else None

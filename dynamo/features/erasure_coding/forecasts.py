@@ -1,0 +1,57 @@
+"""Gathers the facts for forecasts of changes, and of the room."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+import attrs
+
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, Free, shares_of
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.status import CodeStatus
+from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.ops.capacity.store import usable_bytes
+from dynamo.ops.erasure_coding_forecasts import CodeForecasts
+from dynamo.runtime.worker_threads import Run
+
+
+@attrs.define(eq=False)
+class Forecasts(CodeForecasts):
+    """The forecasts of one node. `in_thread` runs a long computation."""
+
+    status: CodeStatus
+    in_thread: Run
+    redundancy: Redundancy
+
+    async def forecast(self) -> CodedFilesForecast | None:
+        if not (plans := self._plans()):
+            return None
+        totals = await self.status.totals(plans)
+        grades = (await self.redundancy.survey()).coded_buckets
+        # A bucket that is only unverified may be readable, so it counts as having nothing to spare.
+        verified = {
+            i: g.spare if g.state == "unavailable" else max(g.spare, 0) for i, g in grades.items()
+        }
+        sizes, owned = {}, Counter[str]()
+        for plan in plans:
+            total = totals[plan.bucket_id]
+            if total.coded or not total.is_exact:  # A silent member may know of coded files.
+                sizes[plan] = total.coded
+            owned.update(total.owned)
+        free = {
+            member.name: Free(member.disk.id or member.name, usable_bytes(member.disk))
+            for member in self.status.plans.view.members()
+            if member.disk is not None
+        }
+        return CodedFilesForecast(sizes, owned, verified, free)
+
+    async def shares(self) -> Mapping[str, Mapping[str, float]]:
+        by_code = {plan.in_use: plan for plan in self._plans() if plan.k > 1}
+        if not by_code:
+            return {}
+        return await self.in_thread(lambda: {c: shares_of(by_code[c]) for c in sorted(by_code)})
+
+    def _plans(self) -> list[CodePlan]:
+        plans = self.status.plans
+        return list(filter(None, map(plans.of, plans.watched)))

@@ -1,0 +1,206 @@
+"""Makes the fragments of this member, a slice at a time.
+
+A fragment may have hundreds of gigabytes. Its build goes on only while somebody asks for it, so the
+pauses of the asker's task hold here too. Until its row is stored, its chunks are kept like those of
+an upload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock, DeferredSemaphore
+
+from dynamo.errors import DynamoError, MissingChunks, NotReady, Overloaded, StorageFull
+from dynamo.features.erasure_coding.reader import FileLost, FragmentReader, Readers
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.stripes import Made, Stripes
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.replica.local import LocalReplica
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.storage.records.chunk_pins import OWN_WORK
+from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.protocol import CODED_FILES
+from dynamo.runtime.outcomes import all_results
+
+BUILDS_AT_ONCE = 4
+STRIPES_AT_ONCE = 4
+"""Stripes on which a build works at the same time."""
+
+BUILDS_MAX = 256
+"""Builds that a member keeps in memory. Further files have to wait."""
+
+IDLE_S = 60.0
+"""Seconds after which a build is given up if nobody has asked for it."""
+
+FULL_S = 10.0
+"""Seconds for which no build begins after the disk was full."""
+
+
+@attrs.define(eq=False)
+class Build:
+    """A fragment that is being made."""
+
+    plan: CodePlan
+    row: bytes
+    fragment: Fragment
+    """It still lacks its parity and its cut."""
+
+    reader: FragmentReader
+    upload: bytes
+    """The name under which its chunks are kept."""
+
+    uses_reserve: bool = False
+    """True if it may use reserved space, because older data on this disk is freed for it."""
+
+    asked_at: float = 0.0
+    made: list[Made] = attrs.field(factory=list)
+    """The stripes that are done, without their bytes."""
+
+    written: list[bytes] = attrs.field(factory=list)
+    """The chunks that are kept for it."""
+
+    error: DynamoError | None = None
+    """The reason why its last slice has failed."""
+
+    is_over: bool = False
+    is_stored: bool = False
+    turn: DeferredLock = attrs.field(factory=DeferredLock)
+
+    @property
+    def is_complete(self) -> bool:
+        """Return True if all its chunks are made."""
+        return len(self.made) >= self.fragment.stripes
+
+
+@attrs.define(eq=False)
+class Builder:
+    """The builds of one member."""
+
+    readers: Readers
+    stripes: Stripes
+    records: RecordStore
+    local: LocalReplica
+    builds: dict[bytes, Build] = attrs.field(factory=dict)
+    """By the row of the fragment."""
+
+    watchers: list[Callable[[Build], None]] = attrs.field(factory=list)
+    """Called with each build whose row is stored."""
+
+    built: int = 0
+    is_full: bool = False
+    """True from a fragment that had no room until the next one is stored."""
+
+    _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
+    _begun: int = 0
+    _full_until: dict[bool, float] = attrs.field(factory=dict)
+    """Until when no build begins, with and without use of the reserve."""
+
+    def was_refused(self, *, uses_reserve: bool) -> bool:
+        """Return True if the disk has refused such a build lately, for example under a quota."""
+        return self.readers.clock.seconds() < self._full_until.get(uses_reserve, 0.0)
+
+    def begin(
+        self, plan: CodePlan, row: bytes, fragment: Fragment, *, uses_reserve: bool = False
+    ) -> Build:
+        """Return a new build. Raises `StorageFull` and `NotReady`."""
+        if self.was_refused(uses_reserve=uses_reserve):
+            raise StorageFull(f"The disk of {self.readers.plans.view.name} is full.")
+        if len(self.builds) >= BUILDS_MAX:
+            raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
+        self._begun += 1
+        reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
+        upload = OWN_WORK + b"%d" % self._begun
+        build = self.builds[row] = Build(plan, row, fragment, reader, upload, uses_reserve)
+        return build
+
+    async def advance(self, build: Build, until: float) -> None:
+        """Go on with a build until this time. It outlasts holders that do not answer."""
+        clock = self.readers.clock
+        build.asked_at = clock.seconds()
+        async with build.turn, self._slots:
+            try:
+                while not build.is_over and clock.seconds() < until:
+                    build.error = None
+                    await (self._store(build) if build.is_complete else self._make_next(build))
+            except DynamoError as error:
+                build.error = error
+                if isinstance(error, StorageFull):
+                    self.is_full = True
+                    self._full_until[build.uses_reserve] = clock.seconds() + FULL_S
+                is_passing = isinstance(error, MissingChunks | Overloaded)
+                if build.is_complete or isinstance(error, FileLost) or not is_passing:
+                    self._end(build)
+            if not build.made:
+                self._end(build)
+
+    def drop_unwanted(self) -> None:
+        """Give up the builds that nobody asks for any more, and those for another holder."""
+        oldest, plans = self.readers.clock.seconds() - IDLE_S, self.readers.plans
+        for build in list(self.builds.values()):
+            plan, each = plans.of(build.plan.bucket_id), build.fragment
+            is_own = plan is not None and plan.is_own(plans.view.name, each.key, each.k, each.index)
+            if not build.turn.locked and (build.asked_at < oldest or not is_own):
+                self._end(build)
+
+    async def _make_next(self, build: Build) -> None:
+        numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
+        build.made += await all_results(self._make(build, number) for number in numbers)
+
+    async def _make(self, build: Build, number: int) -> Made:
+        """Put the fragment's chunk of a stripe on this disk."""
+        view = self.readers.plans.view
+        made = await self.stripes.make(build.reader, build.fragment, number)
+        if made.data:
+            build.written.append(made.digest)
+            with view.transfers.hold(len(made.data)):
+                await self.local.write_chunk(
+                    made.digest,
+                    made.data,
+                    build.upload,
+                    is_verified=True,
+                    uses_reserve=build.uses_reserve,
+                )
+        return made._replace(data=b"")
+
+    async def _store(self, build: Build) -> None:
+        """Commit the row of a fragment whose chunks are all on this disk."""
+        plan, plans = build.plan, self.readers.plans
+        fragment = replace(build.fragment, cut=build.made[-1].cut)
+        if fragment.index >= fragment.k:
+            sizes = tuple([size for each in build.made for size in each.sizes])
+            fragment = replace(fragment, parity=tuple([m.digest for m in build.made]), sizes=sizes)
+        record = fragment.as_record()
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            require_chunks(self.records.chunks, effects, EMPTY, record)
+            fragment_rows.put_fragment(txn, effects, build.row, fragment)
+
+        await plans.view.protocol.raise_oldest(CODED_FILES)
+        if build.uses_reserve:
+            await self.records.submit(job, frees_space=True)
+        else:
+            await self.records.submit_versions(
+                (plan.bucket_id, fragment.key), record.versions, [], job
+            )
+        self.built += 1
+        self.records.free(self.records.uses.end_upload(build.written, build.upload))
+        build.written, build.is_stored, self.is_full = [], True, False
+        self._end(build)
+        for watcher in self.watchers:
+            watcher(build)
+
+    def _end(self, build: Build) -> None:
+        """Forget a build, and free the chunks that it has made in vain."""
+        build.is_over = True
+        if self.builds.get(build.row) is build:
+            del self.builds[build.row]
+        self.records.uses.end_upload(build.written, build.upload)
+        self.records.free(build.written)
+        build.written = []

@@ -1,0 +1,266 @@
+"""Frees the fragments of contents that no version has any more.
+
+It is not enough that the owners have dropped a version. One of them may lose its disk, a hint may
+bring the version back, or a late change of its tags. So the first owner asks all members the four
+questions that purge a tombstone (`dynamo.kernel.repair.purge_rounds`). It learns of such contents
+from its own commits, and from the holders.
+
+This also works during a ring change, which may be waiting for the space.
+
+The fragments of a deleted bucket go when no member has a record of it left. Until then, a file may
+still be brought to a new bucket of that name (`dynamo.kernel.repair.isolated_files`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import DynamoError, NotReady, Overloaded
+from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE
+from dynamo.features.erasure_coding.messages import (
+    BucketsFreed,
+    Content,
+    FragmentCheck,
+    FragmentPurge,
+    NameFragments,
+    YesReply,
+)
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.scheme import large_versions
+from dynamo.features.erasure_coding.scanner import AGENDA_MAX, REST_S
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.repair.purge_rounds import PurgeRounds
+from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import fragment_rows, proposal_rows, record_rows, row_keys
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.wire.control_messages import TombstoneCheckReply
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
+from dynamo.runtime.outcomes import all_results
+
+BATCH = 128
+"""Contents in one round."""
+
+LOOK_S = 2.0
+
+
+@attrs.define(eq=False, slots=False)
+class Freeing(Task):
+    """The task that frees fragments for good, and the handlers of its requests."""
+
+    name = "freeing"
+    wakes_on = ("ring",)
+
+    plans: Plans
+    rounds: PurgeRounds
+    responder: TombstoneResponder
+    doubted: dict[Content, int] = attrs.field(factory=dict, init=False)
+    """The contents that this node has no version of, and whose fragments may still exist. Each has
+    the number of the last time that it was added."""
+
+    freed: int = attrs.field(default=0, init=False)
+    _added: int = attrs.field(default=0, init=False)
+    _unneeded: set[bytes] = attrs.field(factory=set, init=False)
+    """Deleted buckets of which no member has a record."""
+
+    def __attrs_post_init__(self) -> None:
+        self.idle_s = LOOK_S  # Only a step may begin the long rest, and a new node makes none yet.
+        self.plans.watchers.append(self._stay_awake)
+
+    def _stay_awake(self) -> None:
+        self.idle_s = LOOK_S
+        self.wake()
+
+    def progress(self) -> tuple[int, int]:
+        """Return the number of contents that were freed, and of those that wait."""
+        return self.freed, len(self.doubted)
+
+    def why_waiting(self) -> str:
+        """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
+        records = self.plans.records
+        deleted = (self.plans.watched.keys() & records.buckets.gone.keys()) - self._unneeded
+        if any(any(fragment_rows.rows_under(records.engine.view(), each)) for each in deleted) and (
+            why := self.rounds.why_waiting(self.plans.everybody(), needs_steady_ring=False)
+        ):
+            return why
+        return self._why_no_round(self.rounds.names()) if self.doubted else ""
+
+    def _why_no_round(self, names: list[str]) -> str:
+        is_mixed = not self.plans.view.protocol.all_speak(FULL_CLUSTERS)
+        return self.rounds.why_waiting(names, needs_steady_ring=is_mixed)
+
+    # The first owner.
+
+    def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
+        """Note the contents that a commit has dropped."""
+        staying = [version.chunks for version in new.versions]
+        for version in large_versions(key, old):
+            if version.chunks not in staying and self._leads(plan.bucket_id, key):
+                self._doubt((plan.bucket_id, key, content_id(version.chunks)))
+
+    async def take_names(self, op: NameFragments) -> YesReply:
+        """Note those of a holder's contents that this node has no version of."""
+        if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
+            raise NotReady(f"{self.plans.view.name} knows another ring, or other buckets.")
+        for content in await self._find_unnamed(list(op.contents)):
+            if not self._doubt(content):
+                raise Overloaded("list of fragments to free")
+        return YesReply()
+
+    async def step(self) -> bool:
+        self.idle_s = LOOK_S if self.plans.watched else REST_S
+        try:
+            return await self._free_buckets() or await self._free_contents()
+        except DynamoError:
+            return False
+
+    def _leads(self, bucket_id: bytes, key: bytes) -> bool:
+        plan = self.plans.of(bucket_id)
+        return plan is not None and self.plans.purge_leader(plan, key) == self.plans.view.name
+
+    def _doubt(self, content: Content) -> bool:
+        """Return False if there is no room. Holders name their fragments again after a while."""
+        if len(self.doubted) >= AGENDA_MAX and content not in self.doubted:
+            return False
+        self._added += 1
+        self.doubted[content] = self._added
+        if content[0] not in self.plans.watched:
+            self.plans.watch(content[0])
+        return True
+
+    def _find_unnamed(self, contents: list[Content]) -> Deferred[list[Content]]:
+        records = self.plans.records
+
+        def find() -> list[Content]:
+            view = records.engine.view()
+            return [each for each in contents if not _has_version(view, record_rows.RECORDS, each)]
+
+        return records.preloader.call(find)
+
+    def _find_replaced(self, contents: list[Content]) -> list[Content]:
+        """Return the contents whose key has a tombstone or another version here.
+
+        Without one, nothing shows that a client has deleted the file, and a member that is not
+        asked may have its only record.
+        """
+        look = partial(record_rows.look, self.plans.records.engine.view(), record_rows.RECORDS)
+        return [each for each in contents if look(*each[:2]).record.has_history()]
+
+    async def _free_contents(self) -> bool:
+        """Ask all members about some contents. Return True if any of them is settled."""
+        if not self.doubted:
+            return False
+        names = self.rounds.names()
+        if why := self._why_no_round(names):
+            raise NotReady(why)
+        taken = dict(islice(self.doubted.items(), BATCH))
+        for content in taken:  # Those that fail come last next time.
+            self.doubted[content] = self.doubted.pop(content)
+        batch = await self._find_unnamed([each for each in taken if self._leads(*each[:2])])
+        settled = [content for content in taken if content not in batch]
+        if not set(names).issuperset(self.plans.view.layout.removed):
+            batch = await self.plans.records.preloader.call(partial(self._find_replaced, batch))
+        purged = batch and await self.rounds.run(names, batch, FragmentCheck, FragmentPurge)
+        if purged and all(len(yes) == len(purged.agreed) for yes in purged.answers):
+            gone = zip(purged.agreed, *purged.answers, strict=True)
+            freed = [batch[at] for at, *yes in gone if all(yes)]
+            settled, self.freed = settled + freed, self.freed + len(freed)
+        for content in settled:
+            if self.doubted[content] == taken[content]:
+                del self.doubted[content]
+        return bool(settled)
+
+    # Each member.
+
+    def check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
+        """Say of which contents this node has no version, and begin to watch their keys."""
+        self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
+
+        def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
+            return TombstoneCheckReply(tuple([_is_unneeded(txn, each) for each in op.contents]))
+
+        return self.plans.records.submit(job, frees_space=True)
+
+    def purge(self, op: FragmentPurge) -> Deferred[TombstoneCheckReply]:
+        """Delete the fragments of contents whose keys are untouched, and say which are gone."""
+        records = self.plans.records
+        ready = [records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents]
+
+        def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
+            gone, chunks = [], 0
+            for content, is_ready in zip(op.contents, ready, strict=True):
+                gone.append(is_ready and chunks <= CHUNKS_AT_ONCE)
+                if gone[-1]:
+                    chunks += _delete_some(fragment_rows.prefix_of(*content), txn, effects)
+            return TombstoneCheckReply(tuple(gone))
+
+        return records.submit(job, frees_space=True)
+
+    def are_freed(self, op: BucketsFreed) -> Deferred[YesReply]:
+        """Say which buckets this node knows as deleted, and has no record of."""
+        records = self.plans.records
+        are_gone = [bucket_id in records.buckets.gone for bucket_id in op.bucket_ids]
+
+        def job(txn: Transaction, effects: CommitEffects) -> YesReply:
+            are_empty = [_is_empty(txn, bucket_id) for bucket_id in op.bucket_ids]
+            return YesReply(tuple(map(all, zip(are_gone, are_empty, strict=True))))
+
+        return records.submit(job, frees_space=True)
+
+    async def _free_buckets(self) -> bool:
+        """Delete some fragments of a deleted bucket. Return True if there may be more."""
+        plans, records, waiting = self.plans, self.plans.records, []
+        for bucket_id in [each for each in plans.watched if each in records.buckets.gone]:
+            if not any(fragment_rows.rows_under(records.engine.view(), bucket_id)):
+                plans.forget(bucket_id)
+                self._unneeded.discard(bucket_id)
+            elif bucket_id in self._unneeded:
+                await records.submit(partial(_delete_some, bucket_id), frees_space=True)
+                return True
+            else:
+                waiting.append(bucket_id)
+        if not waiting or plans.away(names := plans.everybody()):
+            return False
+        op, layout = BucketsFreed(tuple(waiting[:BATCH])), plans.view.layout
+        replies = await all_results(plans.view.replica(name).call(op) for name in names)
+        answers = [reply.yes for reply in replies]
+        freed = {i for i, *yes in zip(op.bucket_ids, *answers, strict=False) if all(yes)}
+        if plans.view.layout == layout:
+            self._unneeded |= freed
+        return bool(freed)
+
+
+def _has_version(view: View, table: str, content: Content) -> bool:
+    record = record_rows.look(view, table, *content[:2]).record
+    return any(v.chunks and content_id(v.chunks) == content[2] for v in record.versions)
+
+
+def _is_unneeded(view: View, content: Content) -> bool:
+    """Return True if nothing on this disk is, or may become, a version with this content."""
+    record_id = content[:2]
+    return not proposal_rows.has_proposal(view, *record_id) and not any(
+        record_rows.look(view, table, *record_id).is_corrupt or _has_version(view, table, content)
+        for table in record_rows.TABLES
+    )
+
+
+def _is_empty(view: View, bucket_id: bytes) -> bool:
+    return not any(any(row_keys.walk(view, table, bucket_id)) for table in record_rows.TABLES)
+
+
+def _delete_some(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
+    """Delete the first fragments under a prefix, at least those of one content. Return the number
+    of their chunks."""
+    chunks, content = 0, None
+    for row in list(islice(fragment_rows.rows_under(txn, prefix), 2 * BATCH)):
+        if chunks > CHUNKS_AT_ONCE and row[:-2] != content:
+            break
+        chunks, content = chunks + fragment_rows.delete_fragment(txn, effects, row), row[:-2]
+    return chunks

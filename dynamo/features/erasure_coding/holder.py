@@ -1,0 +1,276 @@
+"""Answers the one question that a holder gets: do you have your fragment of this file?
+
+Others free their copies for a yes. So it means that the row is committed, that it is this member's
+fragment under the asker's terms, and that no purge which began before can delete it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.bounds import BoundedMap
+from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.features.erasure_coding.capacity import ConversionCapacity
+from dynamo.features.erasure_coding.fragment_builder import Build, Builder
+from dynamo.features.erasure_coding.messages import (
+    Answer,
+    BuildInTurn,
+    CodedFile,
+    KeepFragments,
+    KeepReply,
+)
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
+from dynamo.features.erasure_coding.rebalance import FragmentMoving
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
+from dynamo.runtime.outcomes import all_results
+
+SLICE_S = 1.0
+"""Seconds for which one request makes a holder work."""
+
+VERIFICATIONS_MAX = 10_000
+
+ABANDONED_S = 600.0
+"""Seconds without a request after which a verification starts again, as after a paused task."""
+
+
+@attrs.define(eq=False)
+class _Verification:
+    """The progress in verifying one fragment, since the latest attempt to free data began."""
+
+    asked_at: float
+    chunks: float = 0
+    """The number of chunks that were read back. Infinite if the fragment was just written."""
+
+
+@attrs.define(eq=False)
+class _Question:
+    """The question about one file, and what this member has found."""
+
+    file: CodedFile
+    index: int
+    row: bytes
+    is_stored: bool = False
+    chunks: tuple[bytes, ...] = ()
+    """The chunks of a fragment that was stored before."""
+
+    other_rows: list[bytes] = attrs.field(factory=list)
+    """The other fragments that this member has of the same content."""
+
+    answer: Answer = "later"
+    build: Build | None = None
+    why: str = ""
+    lacks_space: bool = False
+    """True if the answer is `no` because a conversion does not fit."""
+
+    def fragment(self, plan: CodePlan) -> Fragment:
+        """Return the fragment to build."""
+        return Fragment(self.file.key, self.file.chunks, plan.k, self.index)
+
+
+@attrs.define(eq=False)
+class Holder:
+    """The handler of `KeepFragments`."""
+
+    plans: Plans
+    builder: Builder
+    capacity: ConversionCapacity
+    moving: FragmentMoving
+    admission: AdmissionControl
+    _verifications: BoundedMap[bytes, _Verification] = attrs.field(
+        factory=lambda: BoundedMap(VERIFICATIONS_MAX)
+    )
+
+    def __attrs_post_init__(self) -> None:
+        self.moving.loss_watchers.append(self._verifications.clear)
+        self.builder.watchers.append(self._note_built)
+
+    async def keep(self, op: KeepFragments) -> KeepReply:
+        """Work on the fragments that are missing for a moment, and say which ones are there."""
+        plan, records = self._require_terms(op), self.plans.records
+        questions = [self._question(plan, file) for file in op.files]
+        verifications = {each: self._find_verification(each) for each in questions if op.frees}
+        await records.preloader.call(partial(self._look, op, questions))
+        until = self.builder.readers.clock.seconds() + SLICE_S
+        missing = [each for each in questions if not each.is_stored]
+        if op.is_sparing:
+            await all_results(self._spare(op, each) for each in missing if each.other_rows)
+        missing = [each for each in missing if each.answer != "waits"]
+        await self._admit(plan, op, missing)
+        await self._build(plan, [each for each in missing if each.answer != "no"])
+        for each, verified in verifications.items():
+            await self._read_back(each, verified, until)
+        await self._confirm(op, [each for each in questions if each.is_stored])
+        why = next((each.why for each in questions if each.answer == "no"), "")
+        share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
+        is_full = self.builder.is_full or any(each.lacks_space for each in questions)
+        return KeepReply(tuple([each.answer for each in questions]), why, share, is_full)
+
+    async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
+        """Take one step of a conversion that may use the last free space."""
+        op = KeepFragments(turn.bucket_id, turn.terms, (turn.file,))
+        plan, builds = self._require_terms(op), self.builder.builds
+        each = self._question(plan, turn.file)
+        if not turn.file.chunks:
+            raise BadRequest("bad_fragment", "The list of the file's chunks is missing.")
+        await self.plans.records.preloader.call(partial(self._look, op, [each]))
+        if each.is_stored:
+            for row in each.other_rows if turn.step == "release" else ():
+                self.moving.look_at(op.bucket_id, row)
+            return KeepReply(("yes",))
+        if each.row not in builds:
+            why = await self.capacity.why_too_large(plan, each.other_rows)
+            fits, uses_reserve = await self.capacity.plan_turn(plan, each.fragment(plan))
+            if why or not fits:
+                return KeepReply(("no",), is_full=True)
+            if turn.step == "build" and each.row not in builds:
+                self.builder.begin(plan, each.row, each.fragment(plan), uses_reserve=uses_reserve)
+        if turn.step == "build":
+            await self._build(plan, [each])
+        return KeepReply(("yes" if each.is_stored else each.answer,))
+
+    async def _admit(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
+        """Begin the conversions for which there is ample space, and refuse the others.
+
+        A lost fragment is always rebuilt, and so is any fragment of a file without redundancy.
+        """
+        view, records, builds = self.plans.view, self.plans.records, self.builder.builds
+        new = [q for q in questions if q.file.chunks and q.row not in builds]
+        if not (new := [each for each in new if op.frees or each.other_rows]):
+            return
+        why = await self.capacity.why_too_large(plan, [r for q in new for r in q.other_rows])
+        free = await records.preloader.call(records.chunks.free_bytes)
+        has_turns = view.protocol.all_speak(FULL_CLUSTERS)
+        for each in new:
+            if why and each.other_rows:
+                each.why = why
+            elif has_turns and not self.capacity.has_ample_space(each.fragment(plan), free):
+                each.why = f"The disk of {spoken_member(view.name)} is too full for new fragments."
+            else:
+                self._find_build(plan, each)
+
+        async def refuse(each: _Question) -> None:
+            reader = FragmentReader(self.builder.readers, (op.bucket_id, each.file.key))
+            if op.frees or await reader.has_spare(each.file.chunks[0]):
+                each.answer, each.lacks_space = "no", True
+
+        await all_results(refuse(each) for each in new if each.why and each.answer != "no")
+
+    def _require_terms(self, op: KeepFragments) -> CodePlan:
+        plan, view = self.plans.of(op.bucket_id), self.plans.view
+        if plan is None or plan.terms != op.terms or not view.joined:
+            raise NotReady(f"{view.name} knows another ring, or another code of the bucket.")
+        return plan
+
+    def _question(self, plan: CodePlan, file: CodedFile) -> _Question:
+        index = plan.holders(file.key).get(self.plans.view.name)
+        if index is None or (file.chunks and content_id(file.chunks) != file.content):
+            raise BadRequest("bad_fragment", "This member holds no fragment of such a file.")
+        row = fragment_rows.row_of(plan.bucket_id, file.key, file.content, plan.k, index)
+        return _Question(file, index, row)
+
+    def _look(self, op: KeepFragments, questions: list[_Question]) -> None:
+        """Find the rows that are there. Any thread may call this."""
+        records = self.plans.records
+        view = records.engine.view()
+        for each in questions:
+            prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
+            each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
+            fragment = fragment_rows.read_sound_row(view, each.row)
+            if fragment is not None:
+                each.is_stored, each.chunks = True, fragment.own_chunks
+            if op.frees and records.missing_chunks(each.chunks):
+                each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
+
+    async def _spare(self, op: KeepFragments, question: _Question) -> None:
+        """Let a second fragment of a file wait, unless the next loss would be one too many."""
+        file = question.file
+        if file.chunks and question.row not in self.builder.builds:
+            reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
+            if await reader.has_spare(file.chunks[0]):
+                question.answer = "waits"
+
+    def _find_verification(self, question: _Question) -> _Verification:
+        """Return the verification that a request continues, or a new one."""
+        now, found = self.builder.readers.clock.seconds(), self._verifications.get(question.row)
+        if found is None or question.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
+            found = _Verification(now)
+        self._verifications[question.row], found.asked_at = found, now
+        return found
+
+    def _note_built(self, build: Build) -> None:
+        if build.row in self._verifications:
+            self._verifications[build.row].chunks = inf
+
+    async def _read_back(self, question: _Question, verified: _Verification, until: float) -> None:
+        """Read the chunks of a stored fragment until this time. Only the last read allows a yes."""
+        view, clock = self.plans.view, self.builder.readers.clock
+        while question.answer != "no" and (done := verified.chunks) < len(question.chunks):
+            if clock.seconds() >= until:
+                question.is_stored = False
+                return
+            try:
+                await view.replica(view.name).read_chunk(question.chunks[int(done)])
+                verified.chunks = max(verified.chunks, done + 1)
+            except DynamoError as error:
+                question.answer, question.why = "no", str(error)
+
+    async def _build(self, plan: CodePlan, questions: list[_Question]) -> None:
+        clock = self.builder.readers.clock
+        work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
+        for each in questions:
+            each.build = self._find_build(plan, each)
+            if each.build is not None:
+                work.ask(each.row, Deferred.fromCoroutine(self.builder.advance(each.build, until)))
+        await work.wait(SLICE_S)
+        for each in questions:
+            if each.build is None:
+                continue
+            error = each.build.error
+            if error is not None:
+                each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
+            each.is_stored = each.build.is_stored
+
+    def _find_build(self, plan: CodePlan, question: _Question) -> Build | None:
+        """Return the build of a missing fragment. If there can be none, note the answer."""
+        file, build = question.file, self.builder.builds.get(question.row)
+        if build is not None:
+            return build
+        if not file.chunks:
+            question.answer = "list"
+        else:
+            try:
+                return self.builder.begin(plan, question.row, question.fragment(plan))
+            except DynamoError as error:
+                question.answer, question.why = "no", str(error)
+        return None
+
+    async def _confirm(self, op: KeepFragments, questions: list[_Question]) -> None:
+        """Say yes for the rows that are still there after all jobs that were submitted before."""
+        records = self.plans.records
+        for each in questions:
+            records.watches.key_touched(op.bucket_id, each.file.key)
+        are_there = await records.submit(
+            lambda txn, _: [fragment_rows.has_row(txn, each.row) for each in questions],
+            frees_space=True,
+        )
+        self._require_terms(op)
+        for each, is_there in zip(questions, are_there, strict=True):
+            if each.answer == "no":
+                self._verifications.pop(each.row, None)
+                self.moving.look_at(op.bucket_id, each.row)
+            elif is_there:
+                each.answer = "yes"
+                # Soon the old ones can go, before the disk fills with both.
+                for row in each.other_rows if each.build is not None else ():
+                    self.moving.look_at(op.bucket_id, row)

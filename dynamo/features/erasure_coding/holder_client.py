@@ -1,0 +1,134 @@
+"""Asks the holders of some files for their fragments."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from typing import Literal, NamedTuple
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.bounds import BoundedMap
+from dynamo.errors import DynamoError, PeerBroke
+from dynamo.features.erasure_coding.messages import Answer, CodedFile, KeepFragments, KeepReply
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.kernel.hosts import hosts_of
+from dynamo.runtime.outcomes import all_results
+from dynamo.text.phrases import spoken_names
+
+CHUNKS_AT_ONCE = 2000
+"""The files of one request have about so many chunks, if there are several."""
+
+ATTEMPTS_MAX = 1000
+
+TOO_FEW = "Too few fragments are left of a file."
+
+
+class Verdict(NamedTuple):
+    """The answers of all holders about one file."""
+
+    word: Literal["kept", "later", "away", "lost", "failed"]
+    """`kept` if all have said yes. `later` if some are still at work. `away` if only holders that
+    are down, or wait for these, have not said yes."""
+
+    why: str = ""
+    awaited: Sequence[str] = ()
+
+
+def wait_for(names: Sequence[str]) -> Verdict:
+    """Return the verdict on a file that needs these holders, which are down."""
+    return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to keep fragments.", names)
+
+
+@attrs.define(eq=False)
+class Asker:
+    """The part of a task that sends `KeepFragments`."""
+
+    plans: Plans
+    share: float = 1.0
+    """The lowest share of time that a holder allowed in the last round."""
+
+    full: set[str] = attrs.field(factory=set)
+    """The holders that had no room. They are asked first, lest the others fill up in vain."""
+
+    _attempts: BoundedMap[Hashable, set[str]] = attrs.field(
+        factory=lambda: BoundedMap(ATTEMPTS_MAX)
+    )
+    """For each file whose last verdict was `later`, the holders that have been asked about it."""
+
+    async def ask(
+        self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
+    ) -> list[Verdict]:
+        """Ask the holders that are up, and return a verdict for each file."""
+        holders = [plan.holders(file.key).keys() for file in files]
+        away = [self.plans.away(names) for names in holders]
+        first = [(names & self.full).difference(away[at]) for at, names in enumerate(holders)]
+        answers: list[dict[Answer, list[str]]] = [{} for _ in files]
+        ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
+        begun = {each: self._attempts.pop(each, set()) for each in dict.fromkeys(ids)}
+
+        def is_hindered(at: int) -> bool:
+            return bool(away[at] or answers[at].keys() - {"yes"})
+
+        async def ask_holder(name: str, is_sparing: bool, places: list[int]) -> None:
+            some = tuple(
+                replace(files[at], is_new_attempt=frees and name not in begun[ids[at]])
+                for at in places
+            )
+            op = KeepFragments(plan.bucket_id, plan.terms, some, frees, is_sparing)
+            said, why = await self._ask_holder(name, op)
+            for at, answer in zip(places, said, strict=True):
+                answers[at].setdefault(answer, []).append(why)
+                if answer != "no":
+                    begun[ids[at]].add(name)
+
+        self.share = 1.0
+        for turn in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):
+            asked: dict[tuple[str, bool], list[int]] = {}
+            for at, names in enumerate(turn):
+                for name in () if frees and is_hindered(at) else names:
+                    asked.setdefault((name, is_hindered(at)), []).append(at)
+            await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
+        verdicts = [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
+        for each, verdict in zip(ids, verdicts, strict=True):
+            if verdict.word == "later":
+                self._attempts[each] = begun[each]
+        return verdicts
+
+    async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
+        """Return a holder's answers, and the reason for a `no`. It gets the lists that it needs."""
+        try:
+            bare = tuple([replace(file, chunks=()) for file in op.files])
+            reply = await self._call(name, replace(op, files=bare))
+            answers = list(reply.answers)
+            if places := [at for at, answer in enumerate(answers) if answer == "list"]:
+                why, whole = reply.why, tuple([op.files[at] for at in places])
+                reply = await self._call(name, replace(op, files=whole))
+                for at, answer in zip(places, reply.answers, strict=True):
+                    answers[at] = answer
+                return answers, reply.why or why
+        except DynamoError as error:
+            return ["no"] * len(op.files), str(error)
+        return answers, reply.why
+
+    async def _call(self, name: str, op: KeepFragments) -> KeepReply:
+        reply = await self.plans.view.replica(name).call(op)
+        if len(reply.answers) != len(op.files):
+            raise PeerBroke(name, "did not answer about fragments")
+        self.share = min(self.share, reply.share)
+        (self.full.add if reply.is_full else self.full.discard)(name)
+        return reply
+
+
+def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> Verdict:
+    """Return the verdict on a file. `answers` has a reason for each holder with each answer."""
+    if len(answers.get("yes", ())) == holders:
+        return Verdict("kept")
+    if "lost" in answers:
+        return Verdict("lost", TOO_FEW)
+    if "later" in answers and ("no" not in answers or away):
+        return Verdict("later")
+    if "no" in answers or not away:
+        return Verdict("failed", answers.get("no", ["A holder gave no answer."])[0])
+    return wait_for(away)

@@ -1,0 +1,54 @@
+"""Converts files one by one when their holders are short of space.
+
+If each holder spent its last free space on a different file, no file would get all its fragments,
+and nothing could be freed. So the holders build in the order of their names, as locks are taken in
+a fixed order. This frees nothing by itself: that still takes a yes to `KeepFragments` from each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dynamo.errors import DynamoError, PeerBroke
+from dynamo.features.erasure_coding.holder_client import Asker, Verdict
+from dynamo.features.erasure_coding.messages import Answer, BuildInTurn, CodedFile, TurnStep
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
+from dynamo.runtime.outcomes import all_results
+
+
+async def convert(asker: Asker, plan: CodePlan, files: Sequence[CodedFile]) -> list[Verdict]:
+    """Have the holders build their fragments of these files. `kept` allows to free the old data."""
+    view, verdicts = asker.plans.view, await asker.ask(plan, files, frees=True)
+    if not (asker.full and view.protocol.all_speak(FULL_CLUSTERS)):
+        return verdicts
+    has_worked = False
+    for at, file in enumerate(files):
+        if verdicts[at].word == "failed" and asker.full.intersection(plan.holders(file.key)):
+            with suppress(DynamoError):  # The verdict stays, and the file is tried again.
+                has_worked = has_worked or await _take_turns(view, plan, file)
+            if has_worked:
+                verdicts[at] = Verdict("later")
+    return verdicts
+
+
+async def _take_turns(view: ClusterView, plan: CodePlan, file: CodedFile) -> bool:
+    """Have the holders build in order, if all have the space. Return True if that made progress."""
+
+    async def ask(name: str, step: TurnStep) -> Answer:
+        reply = await view.replica(name).call(BuildInTurn(plan.bucket_id, plan.terms, file, step))
+        if len(reply.answers) != 1:
+            raise PeerBroke(name, "did not answer about a fragment")
+        return reply.answers[0]
+
+    holders = sorted(plan.holders(file.key))
+    answers = await all_results(ask(name, "check") for name in holders)
+    if "no" in answers or "later" not in answers:
+        return False
+    for name, checked in zip(holders, answers, strict=True):
+        if checked != "yes" and (answer := await ask(name, "build")) != "yes":
+            return answer == "later"
+    await all_results(ask(name, "release") for name in holders)
+    return True

@@ -1,0 +1,122 @@
+"""The plan of each bucket as this node knows it now, and the buckets that need looking after."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import attrs
+
+from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms, ring_for_fragments
+from dynamo.features.erasure_coding.rules.scheme import CODE
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.redundancy.locator import CodedBuckets
+from dynamo.kernel.redundancy.rules.shards import Scheme
+from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.storage.records.record_store import RecordStore
+
+NEAR_HOSTS = 2
+"""Hosts behind the holders of a key that may have been holders a moment ago."""
+
+
+@attrs.define(eq=False)
+class Plans(CodedBuckets):
+    """The plans of one node."""
+
+    view: ClusterView
+    records: RecordStore
+    watched: dict[bytes, None] = attrs.field(factory=dict)
+    """The ids of the buckets that have ever had a code, or of which this node has fragments."""
+
+    revision: int = 0
+    """Rises when one of them changes."""
+
+    watchers: list[Callable[[], None]] = attrs.field(factory=list)
+    """Called when `revision` rises."""
+
+    _made: dict[bytes, tuple[object, CodePlan]] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.watched = dict.fromkeys(fragment_rows.bucket_ids(self.records.engine.view()))
+        self.records.buckets.watchers.append(self._bucket_changed)
+        for bucket in self.records.buckets.by_id.values():
+            self._bucket_changed(bucket)
+
+    def watch(self, bucket_id: bytes) -> None:
+        """Look after a bucket from now on, or anew."""
+        self.watched[bucket_id] = None
+        self.revision += 1
+        for watcher in self.watchers:
+            watcher()
+
+    def forget(self, bucket_id: bytes) -> None:
+        """Stop looking after a deleted bucket of which nothing is left here."""
+        self.watched.pop(bucket_id, None)
+        self._made.pop(bucket_id, None)
+
+    def _bucket_changed(self, bucket: Bucket) -> None:
+        for each in (bucket, *(retained.bucket for retained in bucket.retained)):
+            if each.properties.document(CODE) or each.bucket_id in self.watched:
+                self.watch(each.bucket_id)
+
+    def of(self, bucket_id: bytes) -> CodePlan | None:
+        """Return the plan of a bucket, or None if this node knows no such bucket."""
+        bucket, view = self.records.buckets.by_id.get(bucket_id), self.view
+        if bucket is None or not view.ring.members:
+            return None
+        known, made = (view.layout.order, view.ring.version), self._made.get(bucket_id)
+        if made is None or made[0] != known or made[1].bucket is not bucket:
+            made = self._made[bucket_id] = known, self.make(bucket)
+        return made[1]
+
+    def schemes(self) -> dict[bytes, Scheme]:
+        plans = filter(None, map(self.of, self.watched))
+        return {p.bucket_id: Scheme(p.ring, p.k, p.terms.holders, p.copies) for p in plans}
+
+    def make(self, bucket: Bucket) -> CodePlan:
+        """Return the plan that a bucket in this state would have."""
+        view, copies = self.view, self.records.buckets.default_copies
+        ring = ring_for_fragments(view.layout, view.ring, view.second_ring)
+        return CodePlan.make(bucket, copies, view.layout.version, ring)
+
+    def are_current(self, bucket_id: bytes, terms: Terms) -> bool:
+        """Return True if these are the terms of a bucket on this node."""
+        plan = self.of(bucket_id)
+        return plan is not None and plan.terms == terms
+
+    def owners(self, plan: CodePlan, key: bytes) -> tuple[str, ...]:
+        """Return the owners of a key's record."""
+        ring = self.view.ring
+        return ring.owners(ring.partition(plan.bucket_id, key), plan.copies)
+
+    def purge_leader(self, plan: CodePlan, key: bytes) -> str:
+        """Return the member that has a key's fragments freed: its first owner that is not being
+        removed."""
+        removed = self.view.layout.removed
+        names = (name for name in self.owners(plan, key) if name not in removed)
+        return next(names, None) or next(iter(plan.holders(key)))
+
+    def away(self, names: Iterable[str]) -> list[str]:
+        """Return those of the members that do not seem to be up."""
+        return [name for name in names if not self.view.is_healthy(name)]
+
+    def are_members(self, names: Iterable[str]) -> bool:
+        """Return False if one of them only joins. It may go again and take its fragments along."""
+        return all(map(self.view.ring.has_member, names))
+
+    def near(self, bucket_id: bytes, key: bytes) -> list[str]:
+        """Return the members that most likely have fragments or copies of a key."""
+        plan, found = self.of(bucket_id), list[str]()
+        count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
+        for ring in filter(None, (self.view.ring, self.view.second_ring)):
+            for name in ring.owners(ring.partition(bucket_id, key), count):
+                found += ring.members_of(host_of(name))
+        return list(dict.fromkeys(found))
+
+    def everybody(self) -> list[str]:
+        """Return the members of both rings, except those that are down and gone for good."""
+        view = self.view
+        rings = filter(None, (view.ring, view.second_ring))
+        names = dict.fromkeys(member.name for ring in rings for member in ring.members)
+        return [name for name in names if name not in view.layout.removed or view.is_healthy(name)]

@@ -1,0 +1,344 @@
+"""Gets the chunks of one file from whichever copies and fragments are left of it.
+
+A `FragmentReader` asks members what they have. It reads a chunk by its name if somebody has it, and
+otherwise computes it from k others of its stripe. A chunk that was cut is joined from its pieces.
+The reader needs no plan for that, so it also finds fragments of an earlier code or ring. Each chunk
+is checked against its name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import attrs
+from twisted.internet.defer import DeferredLock, DeferredSemaphore
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from dynamo.errors import Corrupt, MissingChunks, NotReady
+from dynamo.features.erasure_coding.chunk_lookup import WINDOW
+from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, Stripe
+from dynamo.features.erasure_coding.parity import compute
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.descriptions import count_spare
+from dynamo.features.erasure_coding.rules.tail_split import locate
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.model.chunk_spans import ChunkSpan
+from dynamo.kernel.model.formats.fragments import Cut
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.quorum.poll import Inquiry, Poll
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.transfer import Fetch
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
+from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.worker_threads import Run
+
+DECODES_MAX = 8
+"""Chunks that a node computes at a time. Each needs k others in memory."""
+
+SEARCH_S = 1.0
+"""Seconds for which a first search waits for silent members."""
+
+RECENT_BYTES_MAX = 48 * 1024 * 1024
+RECENT_S = 10.0
+
+
+class FileLost(MissingChunks):
+    """All members have answered, and too little is left to compute a chunk."""
+
+
+@attrs.define(eq=False)
+class RecentChunks:
+    """The chunks that readers had lately. A download needs those of a stripe twice: to send them,
+    and to compute the missing one."""
+
+    clock: IReactorTime
+    budget: MemoryBudget
+    _chunks: dict[bytes, tuple[bytes, MemoryLease]] = attrs.field(factory=dict)
+    _size: int = 0
+    _timer: IDelayedCall | None = None
+
+    def get(self, digest: bytes) -> bytes | None:
+        return self._chunks.get(digest, (None,))[0]
+
+    def add(self, digest: bytes, data: bytes) -> None:
+        """Keep a chunk in spare memory until newer ones need it, or for `RECENT_S` at most."""
+        if digest in self._chunks:
+            return
+        while self._size >= RECENT_BYTES_MAX or not (room := self.budget.try_spare(len(data))):
+            if not self._chunks:
+                return
+            self._drop_oldest()
+        self._chunks[digest], self._size = (data, room), self._size + len(data)
+        if self._timer is None:
+            self._timer = self.clock.callLater(RECENT_S, self._clear)
+
+    def _drop_oldest(self) -> None:
+        data, room = self._chunks.pop(next(iter(self._chunks)))
+        self._size -= len(data)
+        room.free()
+
+    def _clear(self) -> None:
+        self._timer = None
+        while self._chunks:
+            self._drop_oldest()
+
+
+@attrs.define(eq=False)
+class Readers:
+    """All that the readers of one node share. `timeout` is the longest time for a request."""
+
+    plans: Plans
+    clock: IReactorTime
+    in_thread: Run
+    timeout: float
+    computed: int = 0
+    """The number of chunks that were computed because nobody had them."""
+
+    decodes: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(DECODES_MAX))
+    silence: TimeoutQueue = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.silence = TimeoutQueue(self.clock, SILENT_S)
+
+    def source_of(self, record_id: RecordId) -> Fetch:
+        """Return a function that gets chunks. It raises `MissingChunks` only if they are lost."""
+        reader = FragmentReader(self, record_id)
+
+        async def fetch(digest: bytes) -> bytes:
+            try:
+                return await reader.fetch(digest)
+            except FileLost:
+                raise
+            except MissingChunks:
+                raise NotReady("Not all members have told which fragments they have.") from None
+
+        return fetch
+
+
+@attrs.define(eq=False)
+class FragmentReader:
+    """Reads the chunks of the record `record_id`, best in their order."""
+
+    shared: Readers
+    record_id: RecordId
+    recent: RecentChunks | None = None
+    spare: int | None = None
+    """The further members that the file could have lost at the last search. None before that."""
+
+    cuts: dict[Cut, None] = attrs.field(factory=dict)
+    """The known cuts of the last stripe. There are several while the code changes."""
+
+    _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
+    """The members that have said to have each chunk."""
+
+    _stripes: dict[bytes, dict[Stripe, None]] = attrs.field(factory=dict)
+    """The known stripes of each data chunk, once for each parity."""
+
+    _silent: set[str] = attrs.field(factory=set)
+    """Members that have failed or were late. Only the last try of a chunk asks them again."""
+
+    _searching: DeferredLock = attrs.field(factory=DeferredLock)
+    _fetching: DeferredLock = attrs.field(factory=DeferredLock)
+
+    def avoid(self, name: str) -> None:
+        """Do not wait for a member again while there is another way."""
+        self._silent.add(name)
+
+    async def fetch(self, digest: bytes) -> bytes:
+        """Return a chunk as `fetch_all` does. Calls take turns, so `recent` serves the next one."""
+        async with self._fetching:
+            return (await self.fetch_all([digest]))[0]
+
+    async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
+        """Return some neighbouring chunks of the file. Raises `MissingChunks`, or `FileLost`."""
+        have: dict[bytes, bytes] = {}
+        await self.look_for(digests[0])
+        await self._gather(digests, have, SILENT_S)
+        while lacking := [digest for digest in digests if digest not in have]:
+            async with self._searching:
+                await self._search_near(lacking[0])
+                await self._gather(lacking, have, SILENT_S)
+                if lacking[0] not in have:
+                    await self._try_everybody(lacking[0], have)
+        return [have[digest] for digest in digests]
+
+    async def read(self, digest: bytes) -> bytes | None:
+        """Return a chunk or a piece if one of its known holders sends it intact."""
+        have: dict[bytes, bytes] = {}
+        await self._read(digest, have, SILENT_S)
+        return have.get(digest)
+
+    async def look_for(self, digest: bytes) -> None:
+        """Ask the members near the key about a chunk of the file, unless something is known."""
+        async with self._searching:
+            is_cut = any(digest in cut.chunks for cut in self.cuts)
+            if not (is_cut or digest in self._holders or digest in self._stripes):
+                await self._search_near(digest)
+
+    def holders_of(self, digest: bytes) -> list[str]:
+        """Return the known holders of a chunk that are within reach, the best first."""
+        names = self._holders.get(digest, {}).keys() - self._silent
+        me = self.shared.plans.view.name
+        # Copies share the load by the chunk's name.
+        return sorted(names, key=lambda name: (name != me, digest_of(name.encode() + digest)))
+
+    def stripes_of(self, k: int, chunks: tuple[bytes, ...]) -> list[Stripe]:
+        """Return the stripe with these data chunks, once for each parity that is known."""
+        return [s for s in self._stripes.get(chunks[0], ()) if (s.k, s.chunks) == (k, chunks)]
+
+    async def find_cuts(self, digest: bytes, holder: str | None) -> None:
+        """Learn the `cuts` of the file with this chunk. Ask only `holder`, if it has a fragment."""
+        async with self._searching:
+            if holder is not None and self.spare is None:
+                await self._search(digest, {holder}, SEARCH_S)
+            if not (self._holders or self.cuts):
+                await self._search_near(digest)
+
+    async def has_spare(self, digest: bytes) -> bool:
+        """Return True if the file with this chunk could lose another of the members that are up."""
+        plans = self.shared.plans
+        near = plans.near(*self.record_id)
+        await self._search(digest, set(near).difference(plans.away(near)), SEARCH_S)
+        return self.spare is not None and self.spare > 0
+
+    async def _search_near(self, digest: bytes) -> None:
+        plans = self.shared.plans
+        near = plans.near(*self.record_id)
+        self._silent.update(plans.away(near))
+        await self._search(digest, set(near) - self._silent, SEARCH_S)
+
+    async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
+        """Get a chunk with all members and all patience, or raise."""
+        plans, timeout = self.shared.plans, self.shared.timeout
+        self._silent.clear()
+        everybody = set(plans.everybody())
+        # One that seems to be down may be up after all. It is asked, but not waited for.
+        layouts = await self._search(digest, everybody, timeout)
+        await self._gather([digest], have, timeout)
+        if digest not in have:
+            # Under another layout, a member may have freed what an earlier answer did not show.
+            is_sure = not self._silent and layouts == {plans.view.layout.version}
+            raise (FileLost if is_sure else MissingChunks)((digest,))
+
+    async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
+        """Ask members what they have from this chunk on. Return the versions of their layouts."""
+        view, poll = self.shared.plans.view, Poll[str, FoundReply](self.shared.clock)
+        for name in sorted(names):
+            poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
+        await poll.wait(seconds, lambda: not any(map(view.is_healthy, poll.open)))
+        found = dict(poll.answers)
+        self._silent |= names - found.keys()
+        if len(self._holders) + len(self._stripes) > 8 * WINDOW:
+            self._holders, self._stripes = {}, {}
+        for name, reply in found.items():
+            self.cuts |= dict.fromkeys(reply.cuts)
+            for held in (*reply.chunks, *(stripe.parity for stripe in reply.stripes)):
+                self._holders.setdefault(held, {})[name] = None
+            for stripe in reply.stripes:
+                for chunk in stripe.chunks:
+                    self._stripes.setdefault(chunk, {})[stripe] = None
+        self.spare = count_spare((each for reply in found.values() for each in reply.fragments), 0)
+        return {reply.layout for reply in found.values()}
+
+    async def _gather(
+        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+    ) -> None:
+        """Add to `have` those of the chunks that the known holders can send, or make up for."""
+        await self._gather_stored(digests, have, seconds)
+        for cut in list(self.cuts):
+            places = {d: locate(cut, d) for d in digests if d in cut.chunks and d not in have}
+            pieces = [span.digest for spans in places.values() for span in spans]
+            await self._gather_stored(pieces, have, seconds)
+            for digest, spans in places.items():
+                if all(span.digest in have for span in spans):
+                    have[digest] = await self.shared.in_thread(partial(_join, spans, have, digest))
+
+    async def _gather_stored(
+        self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
+    ) -> None:
+        """Do what `_gather` does, for chunks that lie in fragments as they are."""
+        await all_results(self._read(digest, have, seconds) for digest in dict.fromkeys(digests))
+        lacking = [d for d in dict.fromkeys(digests) if d not in have and d in self._stripes]
+        decode = partial(self.shared.decodes.run, self._decode)
+        await all_results(decode(digest, have, seconds) for digest in lacking)
+
+    async def _read(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
+        """Add a chunk to `have` if one of its known holders sends it intact."""
+        if digest in have:
+            return
+        if self.recent is not None and (data := self.recent.get(digest)) is not None:
+            have[digest] = data
+            return
+        view, holders = self.shared.plans.view, self._holders.get(digest, {})
+        names = self.holders_of(digest)
+        asked = Inquiry(lambda n: view.replica(n).read_chunk(digest), names, 1, self.shared.silence)
+        await asked.start(seconds)
+        self._silent |= asked.open
+        for name, error in asked.errors.items():
+            if isinstance(error, MissingChunks | Corrupt):
+                holders.pop(name, None)
+            else:
+                self._silent.add(name)
+        for name, data in asked.answers.items():
+            if name == view.name or digest_of(data) == digest:
+                self._keep(digest, data, have)
+                return
+            self._silent.add(name)
+
+    async def _decode(self, digest: bytes, have: dict[bytes, bytes], seconds: float) -> None:
+        """Add a chunk to `have` if it can be computed from one of its known stripes."""
+        parities: dict[tuple[int, tuple[bytes, ...]], dict[int, Stripe]] = {}
+        for stripe in self._stripes.get(digest, ()):
+            parities.setdefault((stripe.k, stripe.chunks), {})[stripe.index] = stripe
+        for (k, chunks), stripes in parities.items():
+            at, got = chunks.index(digest), dict(have)
+            others = {i: name for i, name in enumerate(chunks) if name != digest}
+            others |= {index: stripes[index].parity for index in sorted(stripes)}
+            sizes = next(iter(stripes.values())).sizes
+            # The caller may have memory of the same budget, so this must not wait for more.
+            with self.shared.plans.view.transfers.hold(2 * sum(sizes)):
+                known = await self._read_stripe(others, len(chunks), got, seconds)
+                if len(known) < len(chunks):
+                    continue
+                known |= dict.fromkeys(range(len(chunks), k), b"")
+                work = partial(_compute_chunk, known, at, sizes[at], digest)
+                self._keep(digest, await self.shared.in_thread(work), have)
+            self.shared.computed += 1
+            return
+
+    async def _read_stripe(
+        self, names: dict[int, bytes], count: int, got: dict[bytes, bytes], seconds: float
+    ) -> dict[int, bytes]:
+        """Return `count` of the chunks with these names by index, or fewer if there are no more."""
+        known: dict[int, bytes] = {}
+        left = [i for i, d in names.items() if d in got or self._is_in_reach(d)]
+        while len(known) < count <= len(known) + len(left):
+            some, left = left[: count - len(known)], left[count - len(known) :]
+            await all_results(self._read(names[index], got, seconds) for index in some)
+            known |= {index: got[names[index]] for index in some if names[index] in got}
+        return known
+
+    def _is_in_reach(self, digest: bytes) -> bool:
+        is_recent = self.recent is not None and self.recent.get(digest) is not None
+        return is_recent or bool(self.holders_of(digest))
+
+    def _keep(self, digest: bytes, data: bytes, have: dict[bytes, bytes]) -> None:
+        have[digest] = data
+        if self.recent is not None:
+            self.recent.add(digest, data)
+
+
+def _compute_chunk(known: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
+    return _verified(compute(known, index)[:size], digest)
+
+
+def _join(spans: Sequence[ChunkSpan], have: dict[bytes, bytes], digest: bytes) -> bytes:
+    return _verified(b"".join([have[s.digest][s.start : s.stop] for s in spans]), digest)
+
+
+def _verified(data: bytes, digest: bytes) -> bytes:
+    if digest_of(data) != digest:
+        raise MissingChunks((digest,))
+    return data

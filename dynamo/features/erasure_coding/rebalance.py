@@ -1,0 +1,268 @@
+"""Looks after the fragments on this member's disk.
+
+- A fragment that is not this member's own is freed when all holders have theirs. That is how
+  fragments move after a join, a leave or a change of the code.
+- A chunk that a fragment has lost is computed again. For a corrupt row, all owners ask anew.
+- The first owner of the key hears of each fragment, and has it freed if its file is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+
+import attrs
+
+from dynamo.bounds import BoundedMap
+from dynamo.errors import DynamoError, Overloaded, StorageFault
+from dynamo.features.erasure_coding.fragment_builder import Build, Builder
+from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
+from dynamo.features.erasure_coding.low_space_conversion import convert
+from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
+from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.scanner import BATCH, Walk, Walker, worst
+from dynamo.features.erasure_coding.usage import UsageMeter
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import chunk_references, fragment_rows
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.wire.protocol import FULL_CLUSTERS
+from dynamo.runtime.outcomes import all_results
+
+PAGE_ROWS = 8 * BATCH
+NAMING_S = 2.0
+"""Seconds after which a new fragment is named to its first owner, together with others."""
+
+MENDED_AT_ONCE = 16
+"""Lost chunks of one fragment that a step computes."""
+
+LOST_MAX = 10_000
+
+
+@attrs.frozen
+class _Kept:
+    """A fragment on this disk."""
+
+    row: bytes
+    fragment: Fragment | None
+    """None if the row is corrupt."""
+
+    lacking: list[int]
+    """The stripes whose chunks are missing or damaged."""
+
+    is_counted: bool = True
+    """False if the count of a chunk is lost, or the whole row."""
+
+
+@attrs.define(eq=False, slots=False)
+class FragmentMoving(Walker):
+    """The task that keeps this member's fragments whole, and hands over those of others."""
+
+    name = "fragments"
+
+    builder: Builder
+    meter: UsageMeter
+    loss_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
+    """Called when a chunk on this disk turns out to be damaged or missing."""
+
+    _lost: BoundedMap[bytes, None] = attrs.field(factory=lambda: BoundedMap(LOST_MAX), init=False)
+    """The chunks that this node has found damaged or missing, and that nobody else has."""
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        self.builder.watchers.append(self._built)
+
+    def look_at(self, bucket_id: bytes, row: bytes) -> None:
+        """Look at a fragment soon."""
+        self.add((bucket_id, row))
+        self.wake()
+
+    def chunk_lost(self, digest: bytes) -> None:
+        if self.walks and digest not in self._lost:
+            self._lost[digest] = None
+            for watcher in self.loss_watchers:
+                watcher()
+            for bucket_id in self.walks:  # No index leads from a chunk to its fragment.
+                self.walk_again(bucket_id)
+
+    def why_staying(self) -> str:
+        for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
+            plan = self.plans.of(bucket_id)
+            if plan is None or not self.is_through(plan):
+                why = self.why_waiting(bucket_id)
+                return f"This node must first hand over its fragments of coded files. {why}".strip()
+        return ""
+
+    def is_restoring(self) -> bool:
+        return self.is_busy()
+
+    async def step(self) -> bool:
+        self.builder.drop_unwanted()
+        is_measuring = await self.meter.step()
+        return await super().step() or is_measuring
+
+    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+        records, bucket_id = self.plans.records, walk.plan.bucket_id
+
+        def read() -> list[bytes]:
+            rows = fragment_rows.rows_under(records.engine.view(), bucket_id, start)
+            return list(islice(rows, PAGE_ROWS + 1))
+
+        rows = await records.preloader.call(read)
+        for row in rows[:PAGE_ROWS]:
+            self.add((bucket_id, row))
+        return rows[-1] if len(rows) > PAGE_ROWS else None
+
+    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+        found, left = await self.plans.records.preloader.call(partial(self._read, keys))
+        corrupt = [each.row for each in found if each.fragment is None]
+        why = await self._report_loss(plan) if corrupt else ""
+        if damaged := [each for each in found if not (each.is_counted or why)]:
+            await self.plans.records.submit(partial(_repair_rows, damaged), frees_space=True)
+        rows = {each.row: each.fragment for each in found if each.fragment is not None}
+        me = self.plans.view.name
+        surplus = {r: f for r, f in rows.items() if not plan.is_own(me, f.key, f.k, f.index)}
+        results = [dict.fromkeys(left, Verdict("later")), await self._hand_over(plan, surplus)]
+        results.append(dict.fromkeys(corrupt if why else (), Verdict("failed", why)))
+        lacking = {each.row: each.lacking for each in found if each.lacking}
+        own = [row for row in lacking if row not in surplus]
+        results.append({row: await self._mend(plan, rows[row], lacking[row]) for row in own})
+        results.append(await self._name(plan, rows))
+        return {
+            row: worst([each[row] for each in results if row in each])
+            for row in {row for each in results for row in each}
+        }
+
+    def _built(self, build: Build) -> None:
+        bucket_id = build.plan.bucket_id
+        if bucket_id not in self.plans.watched:
+            self.plans.watch(bucket_id)
+        self.add((bucket_id, build.row), self.clock.seconds() + NAMING_S)
+
+    def _read(self, rows: list[bytes]) -> tuple[list[_Kept], list[bytes]]:
+        """Return the first of these fragments, and the rows of the rest. Any thread may call it."""
+        records, found, chunks = self.plans.records, [], 0
+        view = records.engine.view()
+        for at, row in enumerate(rows):
+            fragment = fragment_rows.read_sound_row(view, row)
+            if fragment is None:
+                found += [_Kept(row, None, [], False)] * fragment_rows.has_row(view, row)
+                continue
+            chunks += len(fragment.chunks)
+            if found and chunks > CHUNKS_AT_ONCE:
+                return found, rows[at:]
+            own = fragment.own_chunks
+            lacking = [n for n, d in enumerate(own) if d in self._lost or not records.chunks.has(d)]
+            is_counted = all(chunk_references.references(view, digest) for digest in own)
+            found.append(_Kept(row, fragment, lacking, is_counted))
+        return found, []
+
+    async def _hand_over(
+        self, plan: CodePlan, surplus: dict[bytes, Fragment]
+    ) -> dict[bytes, Verdict]:
+        """Have the holders make their fragments, and then free these ones."""
+        plans, verdicts, files = self.plans, {}, {}
+        for row, fragment in surplus.items():
+            if away := plans.away(plan.holders(fragment.key)):
+                verdicts[row] = wait_for(away)
+            else:
+                files[row] = CodedFile(
+                    fragment.key, fragment_rows.split_row(row)[0], fragment.chunks
+                )
+        asked = await convert(self.asker, plan, list(files.values()))
+        if not plans.are_current(plan.bucket_id, plan.terms):
+            return {}  # This member may have said yes for them since.
+        freed = []
+        for (row, file), verdict in zip(files.items(), asked, strict=True):
+            if verdict.word == "kept" and plans.are_members(plan.holders(file.key)):
+                freed.append(row)
+            verdicts[row] = _unreadable(plan, file.key) if verdict.word == "lost" else verdict
+        if freed:
+            await plans.records.submit(partial(_delete_rows, freed), frees_space=True)
+        return verdicts
+
+    async def _report_loss(self, plan: CodePlan) -> str:
+        """Have all owners ask for their fragments again. Return why that has failed, or "".
+
+        A corrupt row does not tell its key. Members that are away ask when they are back.
+        """
+        view, op = self.plans.view, FragmentsLost(plan.bucket_id)
+        names = filter(view.is_healthy, self.plans.everybody())
+        try:
+            await all_results(view.replica(name).call(op) for name in names)
+        except DynamoError as error:
+            return str(error)
+        return ""
+
+    async def _mend(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
+        """Compute some chunks that a fragment lacks. One that is lost for good stops no other."""
+        records, own = self.plans.records, fragment.own_chunks
+        reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
+        mended = lost = 0
+        for number in lacking:
+            if MENDED_AT_ONCE in (mended, lost):
+                break
+            await self.give_way()
+            try:
+                made = await self.builder.stripes.make(reader, fragment, number)
+                await records.chunks.write(own[number], made.data)
+            except FileLost:
+                lost += 1
+            except (StorageFault, Overloaded) as error:
+                return Verdict("failed", str(error))
+            else:
+                mended += 1
+                self._lost.pop(own[number], None)
+                records.free([own[number]])  # It goes only if the fragment was purged meanwhile.
+        if mended == MENDED_AT_ONCE:
+            return Verdict("later")
+        return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
+
+    async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
+        """Tell the first owners of these fragments. Return a verdict where that has failed."""
+        plans, verdicts = self.plans, {}
+        if (away := plans.away(plans.everybody())) and plan.bucket_id in self.walks:
+            self.walks[plan.bucket_id].awaited.update(away)
+        is_mixed = not plans.view.protocol.all_speak(FULL_CLUSTERS)
+        if away or (is_mixed and plans.view.layout.stage != "steady"):
+            return {}  # Nothing can be purged now, and a walk follows when it can.
+        named: dict[str, dict[bytes, Content]] = {}
+        for row, fragment in rows.items():
+            content = (plan.bucket_id, fragment.key, fragment_rows.split_row(row)[0])
+            named.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
+
+        async def tell(name: str, contents: dict[bytes, Content]) -> None:
+            try:
+                await plans.view.replica(name).call(NameFragments(tuple(contents.values())))
+            except DynamoError as error:
+                verdicts.update(dict.fromkeys(contents, Verdict("failed", str(error))))
+
+        await all_results(tell(*each) for each in named.items())
+        return verdicts
+
+
+def _unreadable(plan: CodePlan, key: bytes) -> Verdict:
+    """Return the verdict on a fragment that must stay, because no new ones can be computed."""
+    name = key.partition(b"\0")[0].decode(errors="replace")
+    return Verdict(
+        "failed",
+        f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. Restore the file "
+        "from a backup, or delete it.",
+    )
+
+
+def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) -> None:
+    for row in rows:
+        fragment_rows.delete_fragment(txn, effects, row)
+
+
+def _repair_rows(damaged: list[_Kept], txn: Transaction, effects: CommitEffects) -> None:
+    """Count chunks again whose count is lost. Delete corrupt rows, which owners ask for again."""
+    for each in damaged:
+        fragment = fragment_rows.read_sound_row(txn, each.row)
+        if fragment is None:
+            fragment_rows.delete_fragment(txn, effects, each.row)
+        else:
+            chunk_references.restore_references(txn, fragment.as_record())

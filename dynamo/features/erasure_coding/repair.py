@@ -1,0 +1,81 @@
+"""Makes sure that the holders of each coded version have their fragments.
+
+Each owner asks for all its coded versions, many in a request. So a holder with an empty disk learns
+what it lacks, and rebuilds it from the other fragments.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.erasure_coding.holder_client import Verdict
+from dynamo.features.erasure_coding.messages import CodedFile
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.scanner import Walk, Walker, read_page, read_versions, worst
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.record import Record
+
+
+@attrs.define(eq=False, slots=False)
+class Rebuilding(Walker):
+    """The task that has lost fragments made again."""
+
+    name = "rebuilding"
+
+    def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
+        """Ask about a coded version that has come from elsewhere, as after a lost disk."""
+        known = [version.chunks for version in old.versions if version.coded]
+        if any(version.coded and version.chunks not in known for version in new.versions):
+            self.add((plan.bucket_id, key))
+        elif (plan.bucket_id, key) in self.troubles:
+            self.add((plan.bucket_id, key))  # A lost file may have been deleted.
+
+    def lost(self, bucket_id: bytes) -> set[bytes]:
+        """Return the keys of which too few fragments are left on all members together."""
+        lost = (item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost")
+        return {key for bucket, key in lost if bucket == bucket_id}
+
+    def is_checking(self, plan: CodePlan) -> bool:
+        """Return True unless the holders that are up have all fragments that can be had."""
+        walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
+        if walk is None or walk.plan.terms != plan.terms or self._members != self._healthy():
+            return True
+        is_due = walk.cursor is not None or walk.is_overflown or walk.due <= self.clock.seconds()
+        if is_due or any(map(self.plans.view.is_healthy, walk.awaited)):
+            return True
+        lost = self.lost(bucket_id)
+        given_up = sum((bucket_id, key) in self.agenda.due for key in lost)
+        is_at_work = not lost.issuperset(self._at_work.get(bucket_id, ()))
+        return is_at_work or self.agenda.counts[bucket_id] > given_up
+
+    def is_restoring(self) -> bool:
+        return self.is_busy()
+
+    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+        records, bucket_id = self.plans.records, walk.plan.bucket_id
+        found, following = await records.preloader.call(
+            lambda: read_page(records.engine.view(), bucket_id, start)
+        )
+        for key, versions in found:
+            if any(version.coded for version in versions):
+                self.add((bucket_id, key))
+        return following
+
+    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+        plans, records = self.plans, self.plans.records
+        keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
+        read = await records.preloader.call(
+            lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
+        )
+        files = [
+            CodedFile(key, content_id(version.chunks), version.chunks)
+            for key, versions in read.items()
+            for version in versions
+            if version.coded
+        ]
+        verdicts = {key: [Verdict("later")] for key in keys if key not in read}
+        for file, verdict in zip(
+            files, await self.asker.ask(plan, files, frees=False), strict=True
+        ):
+            verdicts.setdefault(file.key, []).append(verdict)
+        return {key: worst(each) for key, each in verdicts.items()}

@@ -1,0 +1,107 @@
+"""Sentences about a code and about a file's fragments, for the command and the console."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.kernel.hosts import host_of, spoken_member
+from dynamo.text.phrases import spoken_count, spoken_names
+
+
+def describe_code(plan: CodePlan) -> str:
+    """Return what large files take and survive under a plan, and why if its code is smaller."""
+    return " ".join([*_why_smaller(plan), *_effect(plan)])
+
+
+def _why_smaller(plan: CodePlan) -> Iterator[str]:
+    asked, nodes = plan.setting, len(plan.ring.hosts)
+    if plan.k == asked.k:
+        return
+    if plan.k == max(nodes - asked.m, 1):
+        yield f"{asked.code} needs {asked.k + asked.m} nodes, and the cluster has {nodes}."
+    else:
+        most = spoken_count(asked.m, "fragment")
+        yield f"The zones are too few for {asked.code}, because none may have more than {most}."
+    yield f"So {plan.in_use} is in use for now." if plan.k > 1 else "So nothing is coded for now."
+
+
+def _effect(plan: CodePlan) -> Iterator[str]:
+    copies = min(plan.copies, len(plan.ring.hosts))
+    if plan.k == 1:
+        kept = spoken_count(copies, "full copy", "full copies")
+        survives = f"survives the loss of {_nodes(copies - 1)}"
+        yield f"Each file has {kept}, and {survives if copies > 1 else 'is lost with its node'}."
+        return
+    yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
+    if plan.survives < copies - 1:
+        yield f"They survive the loss of only {spoken_count(plan.survives, 'node')}."
+        yield f"Full copies survive that of {copies - 1}."
+    else:
+        yield f"They survive the loss of {_nodes(plan.survives)}, as full copies do."
+    if plan.survives == 1:
+        yield "While a node restarts, nothing is spare."
+    yield from describe_zones(plan)
+
+
+def describe_zones(plan: CodePlan) -> Iterator[str]:
+    """Yield a sentence if coded files survive the loss of fewer zones than full copies do."""
+    coded, copied = plan.zones_survived()
+    if coded < copied:
+        zones = spoken_count(coded, "whole zone")
+        yield f"Coded files survive the loss of only {zones}, and full copies that of {copied}."
+
+
+def describe_risk(plan: CodePlan) -> str:
+    """Return why a code is less safe than full copies."""
+    asked, copies = plan.setting, plan.copies
+    if asked.m >= copies - 1:
+        return " ".join(describe_zones(plan))
+    return (
+        f"With {asked.code}, large files survive the loss of {spoken_count(asked.m, 'node')}. "
+        f"With its {copies} copies, the bucket survives that of {copies - 1}."
+    )
+
+
+def name_away(members: Collection[str]) -> str:
+    """Return members that are away as part of a sentence. A host that runs is not named as such."""
+    named = {host_of(name) if host_of(name) in members else spoken_member(name) for name in members}
+    return spoken_names(named)
+
+
+def _nodes(count: int) -> str:
+    return f"any {count} nodes" if count > 1 else "any one node" if count else "no node"
+
+
+def count_spare(fragments: Iterable[tuple[int, int]], copies: int) -> int:
+    """Return how many more members a file can lose. It is negative if too few are left.
+
+    `fragments` has k and the index of each one that is within reach, and `copies` counts the full
+    copies. A mix of several codes may survive more.
+    """
+    found = list(fragments)
+    different = Counter(k for k, _ in set(found) if k > 1)
+    whole = copies + sum(k == 1 for k, _ in found)
+    return max([whole - 1, *(count - k for k, count in different.items())])
+
+
+def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_coded: bool) -> str:
+    """Return how a large file lies. `found` has the k of each fragment that is within reach."""
+    if not is_coded:
+        if plan.k == 1:
+            return ""
+        if found:
+            return f"It is being coded as {plan.in_use}, and keeps its full copies until then."
+        return f"It has full copies, and waits to be coded as {plan.in_use}."
+    if any(k != plan.k for k in found):
+        how = f"Its fragments are changing to {plan.in_use if plan.k > 1 else 'full copies'}."
+    elif plan.k == 1:
+        how = "It was coded, and has full copies again."
+    else:
+        how = f"It is coded as {plan.in_use}, so any {plan.k} fragments give the whole file."
+    if spare < 0:
+        return f"{how} Too few are within reach, so it cannot be read now."
+    if spare == 0:
+        return f"{how} None is spare now: one more lost disk would lose it."
+    return f"{how} It can lose {spoken_count(spare, 'node')} now."

@@ -1,0 +1,206 @@
+"""The effect of a change of the ring, of a disk or of a code on the files that are coded.
+
+Sizes are estimates. They assume that files are large, and spread evenly over the partitions.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.features.erasure_coding.rules.descriptions import describe_zones, name_away
+from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange
+from dynamo.features.erasure_coding.rules.scheme import OFF
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.ring.ring import Ring
+from dynamo.ops.erasure_coding_forecasts import Forecast, FragmentMoves
+from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
+
+SAMPLED = 1024
+"""Partitions from which the fragments that move are estimated."""
+
+
+class Free(NamedTuple):
+    """The bytes that a member's disk can still take. Members may share a file system."""
+
+    file_system: str
+    bytes: int
+
+
+class _Group(NamedTuple):
+    """Buckets whose fragments lie alike, before and after a change."""
+
+    now: CodePlan
+    then: CodePlan
+    size: int
+    buckets: str
+    """Their names as part of a sentence."""
+
+
+@attrs.frozen(eq=False)
+class CodedFilesForecast(Forecast):
+    """The coded files of all buckets."""
+
+    sizes: Mapping[CodePlan, int] = attrs.field(factory=dict)
+    """The bytes that are coded in each bucket that may have some."""
+
+    owned: Mapping[str, int] = attrs.field(factory=dict)
+    """The part of them whose records each member owns."""
+
+    verified: Mapping[bytes, int] = attrs.field(factory=dict)
+    """By bucket id, the host failures that its coded files are verified to survive."""
+
+    free: Mapping[str, Free] = attrs.field(factory=dict)
+
+    @property
+    def size(self) -> int:
+        """Return the size of all coded files, each counted once."""
+        return sum(self.sizes.values())
+
+    def coded_bytes(self, member: str) -> int:
+        return self.owned.get(member, 0)
+
+    def load(self, ring: Ring) -> Mapping[str, float]:
+        """Return the bytes of the fragments that each member of a ring would have."""
+        return _load((group.now, group.size) for group in self._groups(ring, ring))
+
+    def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
+        groups, notes, warnings = self._groups(before, after), list[str](), list[str]()
+        gets: dict[str, float] = defaultdict(float)
+        for group in groups:
+            for name, share in _arrivals(group.now, group.then).items():
+                gets[name] += share * group.size
+            notes += _describe_new_code(group)
+            if not any(describe_zones(group.now)):
+                warnings += describe_zones(group.then)
+            if group.now.k > 1:
+                away = self._away(before, whole)
+                spare = min([fewest_spare(group.now, away), *self._verified(group.now)])
+                (notes if spare > 0 else warnings).append(_describe_spare(group, away, spare))
+        going = [m.name for m in before.members if not after.has_member(m.name)]
+        down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
+        if groups and down and any(name in whole for name in going):
+            waits = f"Fragments are handed over only when all is well with {name_away(down)}."
+            warnings.append(waits)
+        overflow = self._describe_overflow(groups)
+        warnings += filter(None, [overflow])
+        total, most = sum(gets.values()), max(gets.values(), default=0)
+        return FragmentMoves(round(total), round(most), tuple(notes), tuple(warnings), not overflow)
+
+    def overflow(self, new: CodePlan) -> str:
+        """Return a sentence if the coded files of a bucket would not fit with a new code, or ""."""
+        old = (plan for plan in self.sizes if plan.bucket_id == new.bucket_id)
+        return self._describe_overflow([_Group(plan, new, self.sizes[plan], "") for plan in old])
+
+    def _describe_overflow(self, groups: list[_Group]) -> str:
+        before = _load((group.now, group.size) for group in groups)
+        after = _load((group.then, group.size) for group in groups)
+        more: dict[str, float] = defaultdict(float)
+        for name, free in self.free.items():
+            more[free.file_system] += after[name] - before[name]
+        for name, free in sorted(self.free.items()):
+            if more[free.file_system] > max(free.bytes, 1):
+                return (
+                    f"{host_of(name)} would need {spoken_size(more[free.file_system])} more for "
+                    f"the files that are coded now, and has only {spoken_size(free.bytes)} free."
+                )
+        return ""
+
+    def _verified(self, like: CodePlan) -> Iterator[int]:
+        alike = (plan.bucket_id for plan in self.sizes if plan.setting.code == like.setting.code)
+        return (self.verified[bucket_id] for bucket_id in alike if bucket_id in self.verified)
+
+    def _away(self, ring: Ring, whole: Collection[str]) -> list[str]:
+        return [m.name for m in ring.members if m.name not in whole]
+
+    def _groups(self, before: Ring, after: Ring) -> list[_Group]:
+        alike: dict[tuple[int, ...], list[CodePlan]] = {}
+        for plan in self.sizes:
+            alike.setdefault((plan.setting.k, plan.setting.m, plan.copies), []).append(plan)
+        groups = []
+        for plans in alike.values():
+            now, then = (
+                CodePlan.make(plans[0].bucket, plans[0].copies, 0, ring) for ring in (before, after)
+            )
+            names = spoken_names(repr(plan.bucket.name) for plan in plans)
+            buckets = f"bucket {names}" if len(plans) == 1 else f"the buckets {names}"
+            groups.append(_Group(now, then, sum(map(self.sizes.__getitem__, plans)), buckets))
+        return groups
+
+
+def fewest_spare(plan: CodePlan, away: Collection[str]) -> int:
+    """Return how many more holders the worst partition can lose while these members are away."""
+    gone = set(away)
+    return plan.spare - max(len(gone.intersection(each)) for each in _holders(plan))
+
+
+def shares_of(plan: CodePlan) -> Mapping[str, float]:
+    """Return the room that each member needs for a byte of coded files."""
+    return _count_shares(plan.ring, plan.k, plan.terms.holders)
+
+
+@lru_cache(maxsize=8)
+def _count_shares(ring: Ring, k: int, holders: int) -> Mapping[str, float]:
+    held = Counter(name for at in range(ring.partitions) for name in ring.owners(at, holders))
+    return {name: count / ring.partitions / k for name, count in held.items()}
+
+
+def _holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
+    return (plan.ring.owners(at, plan.terms.holders) for at in range(plan.ring.partitions))
+
+
+def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
+    load: dict[str, float] = defaultdict(float)
+    for plan, size in sizes:
+        for name, share in shares_of(plan).items():
+            load[name] += share * size
+    return load
+
+
+def _arrivals(now: CodePlan, then: CodePlan) -> dict[str, float]:
+    """Return the bytes that each member gets for a byte of coded files."""
+
+    def fragments(plan: CodePlan, at: int) -> set[tuple[str, int, int]]:
+        holders = arrange(at, plan.ring.owners(at, plan.terms.holders))
+        return {(name, plan.k, index if plan.k > 1 else 0) for index, name in enumerate(holders)}
+
+    sampled = range(min(now.ring.partitions, SAMPLED))
+    new = Counter(each[0] for at in sampled for each in fragments(then, at) - fragments(now, at))
+    return {name: count / len(sampled) / then.k for name, count in new.items()}
+
+
+def _describe_new_code(group: _Group) -> Iterator[str]:
+    now, then = group.now, group.then
+    if now.in_use != then.in_use:
+        old, new = ("full copies" if each.in_use == OFF else each.in_use for each in (now, then))
+        more = group.size * (then.disk_per_byte - now.disk_per_byte)
+        yield (
+            f"The large files in {group.buckets} change from {old} to {new}, and then take "
+            f"{spoken_size(abs(more))} {'more' if more > 0 else 'less'}."
+        )
+
+
+def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
+    if spare > 0:
+        return (
+            f"Coded files in {group.buckets} survive the loss of "
+            f"{spoken_count(spare, 'more node' if away else 'node')} meanwhile."
+        )
+    if not away:
+        return (
+            f"Fragments in {group.buckets} are missing or not verified, so one more lost disk may "
+            "lose files. Run `dynamo wait` first."
+        )
+    if spare == 0:
+        return (
+            f"Without {name_away(away)}, coded files in {group.buckets} have no fragment to spare. "
+            "Until they are rebuilt, one more lost disk loses files."
+        )
+    return (
+        f"Without {name_away(away)}, too few fragments are left of coded files in {group.buckets}. "
+        "Bring them back first, or these files are lost."
+    )

@@ -1,0 +1,169 @@
+"""The code that a ring allows, and the member that holds each fragment.
+
+All of it is computed, so members that know the same layout and the same bucket agree.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import lru_cache
+from hashlib import blake2b
+from itertools import accumulate
+
+import attrs
+import msgspec
+
+from dynamo.features.erasure_coding.rules.scheme import CODE, Setting, setting_of
+from dynamo.features.erasure_coding.rules.tail_split import longest_chunk
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import Ring
+
+
+class Terms(msgspec.Struct, frozen=True, array_like=True):
+    """All that the holders of a bucket's fragments depend on. Old terms never come back."""
+
+    layout: int
+    ring: str
+    stamps: tuple[int, ...]
+    """Those of the bucket's creation, of its properties and of its code."""
+
+    k: int
+    holders: int
+
+
+def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
+    """Return k and the number of holders that a ring allows for a setting.
+
+    k shrinks until there are k+m hosts and, with several zones, no zone needs more than m of them.
+    m never shrinks. If k reaches 1, the holders are the owners, each with a full copy.
+    """
+    zones = _zone_sizes(ring)
+    usable = len(ring.hosts) if len(zones) < 2 else sum(min(n, setting.m) for n in zones.values())
+    k = min(setting.k, usable - setting.m)
+    return (k, k + setting.m) if k > 1 else (1, min(copies, len(ring.hosts)))
+
+
+def ring_for_fragments(layout: Layout, ring: Ring, second_ring: Ring | None) -> Ring:
+    """Return the ring that places fragments.
+
+    A member that leaves has to hand over its fragments first, so then it is the pending ring. One
+    that joins may still go without a word, so it gets fragments when it is in the ring.
+    """
+    if layout.stage == "coming" and second_ring is not None:
+        is_left = not all(second_ring.has_member(member.name) for member in ring.members)
+        return second_ring if is_left else ring
+    return ring
+
+
+@attrs.frozen(eq=False)
+class CodePlan:
+    """The place of all fragments of one bucket."""
+
+    bucket: Bucket
+    setting: Setting
+    copies: int
+    """The number of owners that the bucket asks for."""
+
+    ring: Ring
+    terms: Terms
+
+    @classmethod
+    def make(cls, bucket: Bucket, default_copies: int, layout: int, ring: Ring) -> CodePlan:
+        """Return the plan under the layout with this version. `ring` places the fragments."""
+        properties = bucket.properties
+        setting, copies = setting_of(properties), properties.n or default_copies
+        changed = [each.stamp for each in properties.documents if each.name == CODE]
+        stamps = (bucket.made, bucket.stamp, *changed)
+        terms = Terms(layout, ring.version, stamps, *fit_code(setting, ring, copies))
+        return cls(bucket, setting, copies, ring, terms)
+
+    @property
+    def bucket_id(self) -> bytes:
+        return self.bucket.bucket_id
+
+    @property
+    def k(self) -> int:
+        return self.terms.k
+
+    @property
+    def spare(self) -> int:
+        """Return the number of holders that a file can lose."""
+        return self.terms.holders - self.k
+
+    @property
+    def in_use(self) -> str:
+        """Return the code that the ring allows, as people write it."""
+        return Setting(self.k, self.spare).code
+
+    @property
+    def survives(self) -> int:
+        """Return the number of hosts that a file can lose. It needs its record too."""
+        return min(self.spare, self.copies - 1)
+
+    def zones_survived(self) -> tuple[int, int]:
+        """Return the number of zones that a coded file can lose, and a file with full copies."""
+        sizes = _zone_sizes(self.ring)
+        # The ranking takes the zones in turn, and so spreads the holders as evenly as it can.
+        turns = sorted((turn, zone) for zone, size in sizes.items() for turn in range(size))
+        held = Counter(zone for _, zone in turns[: self.terms.holders])
+        lost = accumulate(sorted(held.values(), reverse=True))
+        copies = min(self.copies, len(sizes)) - 1
+        return min(sum(count <= self.spare for count in lost), copies), copies
+
+    @property
+    def is_less_safe(self) -> bool:
+        """Return True if the code that is asked for survives fewer hosts or zones than copies."""
+        coded, copied = self.zones_survived()
+        return self.setting.k > 1 and (self.setting.m < self.copies - 1 or coded < copied)
+
+    @property
+    def disk_per_byte(self) -> float:
+        """Return the room that each byte of a very large file takes."""
+        return self.terms.holders / self.k
+
+    def holders(self, key: bytes) -> dict[str, int]:
+        """Return the holders of a key in the order of their fragments, each with its index."""
+        partition = self.ring.partition(self.bucket_id, key)
+        members = self.ring.owners(partition, self.terms.holders)
+        if self.k == 1:
+            return dict.fromkeys(members, 0)
+        return {name: index for index, name in enumerate(arrange(partition, members))}
+
+    def is_own(self, name: str, key: bytes, k: int, index: int) -> bool:
+        """Return True if a member is the holder of a fragment."""
+        return k == self.k and self.holders(key).get(name) == index
+
+    def stored_bytes(self, version: Version) -> int:
+        """Return about how many bytes the fragments of a version take on all disks together."""
+        length = version.chunk_size
+        whole, rest = divmod(version.size - 1, self.k * length)
+        last = [length] * (rest // length) + [rest % length + 1]
+        parity = whole * length + longest_chunk(self.k, whole + 1, last)
+        return version.size + self.spare * parity
+
+
+@lru_cache(maxsize=8192)
+def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the members in the order of their fragments.
+
+    All pairs of host and index are taken in the order of a hash, if both are still free. So most
+    hosts keep their index when another one comes or goes. By rank, all behind it would move.
+    """
+
+    def score(pair: tuple[int, str]) -> bytes:
+        text = f"{partition} {pair[0]} {host_of(pair[1])}"
+        return blake2b(text.encode(), digest_size=8).digest()
+
+    taken: dict[int, str] = {}
+    for index, name in sorted(((i, n) for i in range(len(members)) for n in members), key=score):
+        if index not in taken and name not in taken.values():
+            taken[index] = name
+    return tuple(taken[index] for index in range(len(members)))
+
+
+def _zone_sizes(ring: Ring) -> Counter[str]:
+    """Return the number of hosts in each zone."""
+    return Counter({host_of(member.name): member.zone for member in ring.members}.values())

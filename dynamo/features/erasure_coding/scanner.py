@@ -1,0 +1,336 @@
+"""The base of the tasks that go through all large files, or all fragments, of each coded bucket.
+
+Nothing of their work is stored. A *walk* through a bucket finds it again: after a start, when the
+terms of the bucket change, when a member comes, goes or has restarted, and twice a day. What a walk
+finds, or a commit brings in between, waits on an `Agenda`.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections import Counter
+from heapq import heapify, heappop, heappush
+from itertools import count, islice
+from math import inf
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.bounds import backoff
+from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, Asker, Verdict
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.scheme import large_versions
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.records import record_rows, row_keys
+
+WALK_S = 12 * 3600.0
+"""Seconds after which a bucket is walked although nothing has happened."""
+
+OVERFLOW_S = 60.0
+"""Least seconds until a walk looks for the work that did not fit on the agenda."""
+
+LOOK_S, REST_S = 1.0, 3600.0
+"""Seconds between two steps of an idle task, with and without a coded bucket."""
+
+RESTARTS_S = 5.0
+"""Seconds between two looks for members that have restarted without being missed."""
+
+RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
+"""Seconds until a file is tried again: at first, after many failures, and if it is lost."""
+
+TROUBLES_MAX, TROUBLED_S = 1000, 300.0
+"""Failed items that stay on the agenda, and the seconds until a walk looks for further ones."""
+
+AGENDA_MAX = 50_000
+BATCH = 32
+PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
+
+Item = tuple[bytes, bytes]
+"""A bucket id, and the key of a record or the row of a fragment."""
+
+Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
+"""Keys with their large versions, and the key at which the next page begins, if there is one."""
+
+
+@attrs.define(eq=False)
+class Agenda:
+    """Items, each with the time from which it is due."""
+
+    due: dict[Item, float] = attrs.field(factory=dict)
+    counts: Counter[bytes] = attrs.field(factory=Counter)
+    """The number of items of each bucket."""
+
+    _heap: list[tuple[float, int, Item]] = attrs.field(factory=list)
+    _numbers: count[int] = attrs.field(factory=count)
+
+    def add(self, item: Item, due: float) -> None:
+        """Add an item, or let it be due earlier."""
+        if due < self.due.get(item, inf):
+            self.counts[item[0]] += item not in self.due
+            self.due[item] = due
+            heappush(self._heap, (due, next(self._numbers), item))
+        if len(self._heap) > 2 * len(self.due) + BATCH:
+            self._heap = [each for each in self._heap if self.due.get(each[2]) == each[0]]
+            heapify(self._heap)
+
+    def discard(self, item: Item) -> None:
+        """Remove an item, if it is there."""
+        if self.due.pop(item, None) is not None:
+            self.counts[item[0]] -= 1
+            if not self.counts[item[0]]:
+                del self.counts[item[0]]
+
+    def first(self, now: float) -> Item | None:
+        """Return the item that has been due longest, or None."""
+        while self._heap and self.due.get(self._heap[0][2]) != self._heap[0][0]:
+            heappop(self._heap)
+        return self._heap[0][2] if self._heap and self._heap[0][0] <= now else None
+
+    def take(self, now: float) -> dict[bytes, list[bytes]]:
+        """Remove up to `BATCH` items that are due, and return them by bucket."""
+        taken: dict[bytes, list[bytes]] = {}
+        for _ in range(BATCH):
+            if (item := self.first(now)) is None:
+                break
+            self.discard(item)
+            taken.setdefault(item[0], []).append(item[1])
+        return taken
+
+
+@attrs.define(eq=False)
+class Walk:
+    """The walks through one bucket under one plan."""
+
+    plan: CodePlan
+    cursor: bytes | None = None
+    """The key or row with which the present walk goes on. None between two walks."""
+
+    due: float = 0.0
+    """The time of the next walk."""
+
+    is_overflown: bool = False
+    """True if some work is on no agenda since the last walk began."""
+
+    why: str = ""
+    """The reason why work was left to a later walk."""
+
+    awaited: set[str] = attrs.field(factory=set)
+    """The members whose return brings that walk. They may have been away for only a moment."""
+
+
+@attrs.define(eq=False, slots=False)
+class Walker(Task):
+    """A task that walks through buckets and works off what it finds."""
+
+    busy_s = 0.001
+    wakes_on = ("member_up", "member_down", "ring")
+
+    plans: Plans
+    clock: IReactorTime
+    done: int = attrs.field(default=0, init=False)
+    agenda: Agenda = attrs.field(factory=Agenda, init=False)
+    walks: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
+    troubles: dict[Item, tuple[int, Verdict]] = attrs.field(factory=dict, init=False)
+    """The items that wait for another try, with the number of their failures and the last one."""
+
+    _walking: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
+    _at_work: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
+    _has_retried: bool = attrs.field(default=False, init=False)
+    _known: object = attrs.field(default=None, init=False)
+    _members: object = attrs.field(default=None, init=False)
+    _looked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.asker, self.idle_s = Asker(self.plans), LOOK_S
+        self.plans.watchers.append(self.wake)
+
+    @abstractmethod
+    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+        """Find the work on one page of a bucket. Return where the next begins, if there is one."""
+
+    @abstractmethod
+    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+        """Work on some items of a bucket. Those without a verdict need nothing more."""
+
+    def walks_first(self) -> bool:
+        """Return True if a walk goes on although work is due."""
+        return False
+
+    def begin_walk(self, walk: Walk) -> None:
+        """Begin to walk through a bucket."""
+        walk.cursor, walk.due = b"", self.clock.seconds() + WALK_S
+        walk.is_overflown, walk.why, walk.awaited = False, "", set()
+        self._walking[walk.plan.bucket_id] = walk
+
+    def walk_again(self, bucket_id: bytes) -> None:
+        """Have a bucket walked from its beginning, as soon as a walk in progress has ended."""
+        if (walk := self.walks.get(bucket_id)) is not None:
+            walk.due = 0.0
+            self.wake()
+
+    def hurry(self) -> None:
+        for walk in self.walks.values():
+            walk.due = 0.0
+
+    def members_changed(self, walk: Walk) -> None:
+        """Have a bucket walked again, because a member may have come back or lost its disk."""
+        walk.due = 0.0
+
+    async def step(self) -> bool:
+        self.idle_s = LOOK_S if self.plans.watched else REST_S
+        if not (self.plans.watched or self.walks):
+            return False
+        self._notice_changes()
+        now = self.clock.seconds()
+        first = self.agenda.first(now)
+        # Items that fail again and again take turns with the walks.
+        is_due = first is not None and not (self._has_retried and first in self.troubles)
+        self._has_retried = False
+        for walk in () if is_due or self._walking else self.walks.values():
+            if walk.due <= now:
+                self.begin_walk(walk)
+        if self._walking and (self.walks_first() or not is_due):
+            bucket_id, walk = next(iter(self._walking.items()))
+            walk.cursor = await self.walk_on(walk, walk.cursor or b"")
+            del self._walking[bucket_id]
+            if walk.cursor is not None:
+                self._walking[bucket_id] = walk  # The other buckets have their turn first.
+            return True
+        self._has_retried = first in self.troubles
+        await self._work_off(self.agenda.take(now))
+        return first is not None
+
+    def add(self, item: Item, due: float = 0.0) -> None:
+        """Put an item on the agenda. If that is full, a later walk finds it."""
+        now, walk = self.clock.seconds(), self.walks.get(item[0])
+        room = AGENDA_MAX if due <= now else AGENDA_MAX * 4 // 5
+        if len(self.agenda.due) < room or item in self.agenda.due:
+            self.agenda.add(item, max(due, now))
+        elif walk is not None:
+            walk.due, walk.is_overflown = min(walk.due, max(due, now + OVERFLOW_S)), True
+
+    def is_through(self, plan: CodePlan) -> bool:
+        """Return True if a bucket was walked under this plan, and nothing of it is left to do."""
+        walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
+        if walk is None or walk.plan.terms != plan.terms or walk.cursor is not None:
+            return False
+        is_left = bucket_id in self._at_work or bucket_id in self.agenda.counts
+        return not (is_left or walk.is_overflown or walk.why or walk.due <= self.clock.seconds())
+
+    def is_busy(self) -> bool:
+        """Return True if a walk or work is due or under way."""
+        now = self.clock.seconds()
+        is_due = self.agenda.first(now) or any(walk.due <= now for walk in self.walks.values())
+        return bool(is_due or self._walking or self._at_work or self.troubles)
+
+    def why_waiting(self, bucket_id: bytes) -> str:
+        """Return why some work on a bucket cannot be done now, or ""."""
+        if (walk := self.walks.get(bucket_id)) is not None and walk.why:
+            return walk.why
+        lasting = (v for item, (n, v) in self.troubles.items() if item[0] == bucket_id and n > 2)
+        return next((verdict.why for verdict in lasting), "")
+
+    def progress(self) -> tuple[int, int | None]:
+        """Return the number of files that are done, and of those left if that is known."""
+        return self.done, None if self._walking else len(self.agenda.due)
+
+    def granted_share(self) -> float:
+        return self.asker.share
+
+    def _notice_changes(self) -> None:
+        """Begin anew where the terms have changed, and note if members have."""
+        view, plans, now = self.plans.view, self.plans, self.clock.seconds()
+        if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
+            self._known, before, self.walks = known, self.walks, {}
+            for plan in filter(None, map(plans.of, plans.watched)):
+                walk = before.get(plan.bucket_id)
+                if walk is None or walk.plan.terms != plan.terms:
+                    self.begin_walk(walk := Walk(plan))
+                self.walks[plan.bucket_id] = walk
+            self._walking = {i: walk for i, walk in self._walking.items() if i in self.walks}
+        if now >= self._looked[0] + RESTARTS_S or view.revision != self._looked[1]:
+            self._looked = now, view.revision
+            members = self._healthy()
+            for walk in self.walks.values():
+                if any(map(view.is_healthy, walk.awaited)):
+                    walk.due = 0.0
+                elif members != self._members and walk.cursor != b"":
+                    self.members_changed(walk)
+            self._members = members
+
+    def _healthy(self) -> list[tuple[str, int]]:
+        view = self.plans.view
+        return [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
+
+    async def _work_off(self, taken: dict[bytes, list[bytes]]) -> None:
+        self._at_work = taken
+        try:
+            for bucket_id, keys in list(taken.items()):
+                plan = self.plans.of(bucket_id)
+                verdicts = {} if plan is None else await self.work(plan, keys)
+                for key in taken.pop(bucket_id):
+                    self._settle((bucket_id, key), verdicts.get(key))
+        finally:
+            for bucket_id in list(taken):
+                for key in taken.pop(bucket_id):
+                    self._settle((bucket_id, key), Verdict("failed", "This node's disk failed."))
+
+    def _settle(self, item: Item, verdict: Verdict | None) -> None:
+        """Put an item back on the agenda if its verdict asks for that."""
+        failures = self.troubles.pop(item, (0, None))[0]
+        if verdict is None:
+            return
+        if verdict.word == "kept":
+            self.done += 1
+        elif verdict.word == "later":
+            self.agenda.add(item, 0.0)  # Before all others, so that few files are under way.
+        elif verdict.word == "away":
+            if (walk := self.walks.get(item[0])) is not None:
+                walk.why = verdict.why
+                walk.awaited.update(verdict.awaited)
+        elif len(self.troubles) >= TROUBLES_MAX:
+            if (walk := self.walks.get(item[0])) is not None:
+                walk.why, walk.due = verdict.why, min(walk.due, self.clock.seconds() + TROUBLED_S)
+        else:
+            self.troubles[item] = failures + 1, verdict
+            most_s = LOST_S if verdict.word == "lost" else RETRY_MAX_S
+            wait_s = backoff(failures, RETRY_S, most_s)
+            self.agenda.add(item, self.clock.seconds() + wait_s)
+
+
+def read_page(view: View, bucket_id: bytes, start: bytes) -> Page:
+    """Return the large versions in the next records that this node owns of a bucket."""
+    found: list[tuple[bytes, list[Version]]] = []
+    size = 0
+    rows = row_keys.walk(view, record_rows.RECORDS, bucket_id, start)
+    for seen, (key, data) in enumerate(islice(rows, PAGE_ROWS + 1)):
+        if seen == PAGE_ROWS or size > PAGE_BYTES:
+            return found, key
+        size += len(data)
+        record = record_rows.decode_owned(row_keys.row(bucket_id, key), data)
+        if versions := large_versions(key, record):
+            found.append((key, versions))
+    return found, None
+
+
+def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes, list[Version]]:
+    """Return the large versions of the first keys, as many as one request can ask about."""
+    found: dict[bytes, list[Version]] = {}
+    chunks = 0
+    for key in keys:
+        kept = record_rows.look(view, record_rows.RECORDS, bucket_id, key)
+        versions = [] if kept.is_corrupt else large_versions(key, kept.record)
+        chunks += sum(len(version.chunks) for version in versions)
+        if found and chunks > CHUNKS_AT_ONCE:
+            break
+        found[key] = versions
+    return found
+
+
+def worst(verdicts: list[Verdict]) -> Verdict:
+    """Return the verdict on a key from those on its versions."""
+    order = ("later", "failed", "lost", "away", "kept")
+    return min(verdicts, key=lambda verdict: order.index(verdict.word))

@@ -1,0 +1,114 @@
+"""Builds the parts of erasure codes on a kernel."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twisted.internet.defer import Deferred
+
+from dynamo.features.erasure_coding import messages
+from dynamo.features.erasure_coding.capacity import ConversionCapacity
+from dynamo.features.erasure_coding.chunk_lookup import Finder
+from dynamo.features.erasure_coding.conversion import Coding
+from dynamo.features.erasure_coding.downloads import CodedDownloads
+from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.fragment_builder import Builder
+from dynamo.features.erasure_coding.garbage_collection import Freeing
+from dynamo.features.erasure_coding.holder import Holder
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.reader import Readers, RecentChunks
+from dynamo.features.erasure_coding.rebalance import FragmentMoving
+from dynamo.features.erasure_coding.repair import Rebuilding
+from dynamo.features.erasure_coding.status import CodeStatus
+from dynamo.features.erasure_coding.stripes import Stripes
+from dynamo.features.erasure_coding.usage import UsageMeter
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records.hooks import RecordChange
+from dynamo.kernel.wire.message import AnyRequest
+
+
+def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
+    """Return the part that the coordinator needs. `Codes` builds the others around it."""
+    plans, timeout = (
+        Plans(replicas.view, replicas.replication.records),
+        replicas.buckets.defaults.timeout,
+    )
+    readers = Readers(plans, env.reactor, env.in_thread, timeout)
+    return CodedDownloads(readers)
+
+
+class Codes:
+    """The parts of one node, plugged into its kernel. It is their `CommitHook`."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        downloads, background = kernel.coordinator.seams.coded, kernel.background
+        assert isinstance(downloads, CodedDownloads)
+        readers, replica = downloads.readers, kernel.replica
+        self.plans, clock = readers.plans, readers.clock
+        plans, records = self.plans, kernel.storage.records
+        self.builder = Builder(readers, Stripes(readers), records, replica.local)
+        meter = UsageMeter(plans, clock)
+        capacity = ConversionCapacity(plans, self.builder, meter, kernel.coordinator.bodies)
+        self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
+        self.rebuilding = Rebuilding(plans, clock)
+        self.moving = FragmentMoving(plans, clock, self.builder, meter)
+        self.freeing = Freeing(plans, background.purge_rounds, replica.tombstone_responder)
+        self.holder = Holder(plans, self.builder, capacity, self.moving, replica.admission)
+        self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
+        self.status = CodeStatus(
+            plans, self.coding, self.rebuilding, self.moving, self.freeing, self.holder
+        )
+        self.forecasts = Forecasts(self.status, kernel.env.in_thread, kernel.redundancy)
+        self._inventory = background.inventory
+
+        replica.local.handlers.update(self._handlers(Finder(plans.view, records, self.moving)))
+        records.hooks.append(self)
+        downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
+        downloads.is_in_place = self.moving.is_through
+        kernel.redundancy.locator.coded = plans
+        background.add(*self.tasks)
+        background.corruption_repair.rebuilders.append(self.moving)
+        background.bucket_cleanup.isolated.fragments = readers
+        background.transfer.kept_data.append(self.moving)
+        kernel.env.metrics.add_gauges(self.status.readings)
+
+    def _handlers(self, finder: Finder) -> dict[type[AnyRequest], Handler]:
+        compute = self.builder.stripes.compute_for_peer
+        return {
+            messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
+            messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
+            messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
+            messages.FragmentsLost: self._fragments_lost,
+            messages.FindChunks: lambda op: Deferred.fromCoroutine(finder.find(op)),
+            messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
+            messages.FragmentCheck: self.freeing.check,
+            messages.FragmentPurge: self.freeing.purge,
+            messages.BucketsFreed: self.freeing.are_freed,
+            messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.describe_own(op)),
+            messages.ListFragments: finder.describe,
+        }
+
+    def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
+        """Ask about all coded versions of a bucket again, because a holder has lost some."""
+        self._inventory.invalidate()
+        self.rebuilding.walk_again(op.bucket_id)
+        return messages.YesReply()
+
+    def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
+        """Store nothing. Walks find again whatever a restart has made the tasks forget."""
+
+    def after_commit(self, changes: Sequence[RecordChange]) -> None:
+        for bucket_id, key, old, new in changes if self.plans.watched else ():
+            if bucket_id not in self.plans.watched:
+                continue
+            old = old or EMPTY
+            if any(v.chunks for v in old.versions + new.versions) and (
+                plan := self.plans.of(bucket_id)
+            ):
+                for task in (self.coding, self.rebuilding, self.freeing):
+                    task.record_changed(plan, key, old, new)

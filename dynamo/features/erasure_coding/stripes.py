@@ -1,0 +1,177 @@
+"""Makes the chunk that a fragment has of a stripe.
+
+To compute a chunk takes k others. If the holder fetched them all, an empty disk would fill at a
+k-th of the speed of its link. So it asks a member that has one of them to compute the chunk, and
+each stripe goes to another one. Only if that fails does it read the file's chunks itself.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
+
+import attrs
+
+from dynamo.errors import BadRequest, MissingChunks
+from dynamo.features.erasure_coding.messages import ComputeChunk, ComputedReply, Source
+from dynamo.features.erasure_coding.parity import compute, make_parity
+from dynamo.features.erasure_coding.reader import FragmentReader, Readers
+from dynamo.features.erasure_coding.rules.scheme import K_MAX, M_MAX
+from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, longest_chunk, may_cut
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.model.formats.fragments import Cut, Fragment
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.storage.disk.chunks import digest_of, verify
+from dynamo.runtime.memory_budget import MemoryLease
+
+COMPUTE_S = 2 * SILENT_S
+"""Seconds that another member may take to compute a chunk."""
+
+
+class Made(NamedTuple):
+    """The part of one stripe that belongs to a fragment."""
+
+    digest: bytes = b""
+    data: bytes = b""
+    """Both are empty if a short last stripe has no chunk for this fragment."""
+
+    sizes: Sequence[int] = ()
+    """For parity, the lengths of the stripe's data chunks."""
+
+    cut: Cut | None = None
+
+
+@attrs.define(eq=False)
+class Stripes:
+    """The work on single stripes, for this member's fragments and for those of others."""
+
+    readers: Readers
+
+    async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> Made:
+        """Return a fragment's part of the stripe `number`, verified. Raises as the reader does."""
+        k, index = fragment.k, fragment.index
+        digests = fragment.chunks[number * k : (number + 1) * k]
+        may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
+        needed = digests if may_be_cut or index >= k else digests[index : index + 1]
+        if not needed:
+            return Made()
+        await reader.look_for(needed[0])
+        is_known, cut = _known_cut(reader, fragment, digests) if may_be_cut else (True, None)
+        if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
+            return made._replace(cut=cut)
+        with await self._take_memory(k):
+            chunks = await reader.fetch_all(needed)
+            if index < k and not may_be_cut:
+                return Made(needed[0], chunks[0])
+            work = partial(_make_here, fragment, may_be_cut, digests, chunks)
+            return await self.readers.in_thread(work)
+
+    async def _get(
+        self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+    ) -> Made | None:
+        """Return a chunk of the stripe with these data chunks, if one member sends it."""
+        if len(chunks) <= index < k:
+            return Made()
+        if index < k and reader.holders_of(chunks[index]):
+            data = await reader.read(chunks[index])
+            return Made(chunks[index], data) if data else None
+        view, clock = self.readers.plans.view, self.readers.clock
+        if (found := _find_helper(reader, k, index, chunks)) is None:
+            return None
+        helper, op = found
+        replies, errors = await ask_members(view, clock, [helper], op, COMPUTE_S)
+        if (reply := replies.get(helper)) is not None:
+            digest = chunks[index] if index < k else reply.digest
+            if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
+                return Made(digest, reply.data, reply.sizes)
+        elif not errors:
+            reader.avoid(helper)
+        return None
+
+    async def compute_for_peer(self, op: ComputeChunk) -> ComputedReply:
+        """Answer a member that lacks a chunk. Raises `MissingChunks` if a source sends nothing."""
+        indexes, view = [source.index for source in op.sources], self.readers.plans.view
+        if not 0 < len(set(indexes)) == len(indexes) <= op.k <= K_MAX or not all(
+            0 <= index < op.k + M_MAX for index in (op.index, *indexes)
+        ):
+            raise BadRequest("bad_fragment", "These chunks are no stripe.")
+        poll = Poll[tuple[str, int], bytes](self.readers.clock)
+        with await self._take_memory(op.k):
+            for each in op.sources:
+                read = view.replica(each.holder).read_chunk(each.digest, 0, each.size or None)
+                poll.ask((each.holder, each.index), read)
+            await poll.wait(SILENT_S)
+            known = {index: data for (_, index), data in poll.answers.items()}
+            if lacking := [each.digest for each in op.sources if each.index not in known]:
+                raise MissingChunks(tuple(lacking))
+            self.readers.computed += op.index < op.k
+            return await self.readers.in_thread(partial(_compute_for_peer, op, known))
+
+    async def _take_memory(self, k: int) -> MemoryLease:
+        """Wait for the memory of a stripe, of ISA-L's copy of it, and of the result."""
+        return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
+
+
+def _known_cut(
+    reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]
+) -> tuple[bool, Cut | None]:
+    """Return True if other fragments have told how the last stripe lies, and its cut.
+
+    They may be of another code, or of another content with these chunks. So the rule decides.
+    """
+    length = partial(longest_chunk, fragment.k, fragment.stripes)
+    for cut in reader.cuts:
+        if cut.chunks == last and cut.piece_bytes == length(cut.sizes):
+            return True, cut
+    stripes = reader.stripes_of(fragment.k, last)
+    return any(length(each.sizes) == max(each.sizes) for each in stripes), None
+
+
+def _find_helper(
+    reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+) -> tuple[str, ComputeChunk] | None:
+    """Return a member that has as much of a stripe as any, and the request for it.
+
+    Return None if too little is known to be within reach.
+    """
+    names, stripes = dict(enumerate(chunks)), reader.stripes_of(k, chunks)
+    sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
+    for stripe in stripes if index < k else ():
+        names[stripe.index], sizes[stripe.index] = stripe.parity, max(stripe.sizes)
+    held = [(i, found) for i in sorted(names) if (found := reader.holders_of(names[i]))]
+    if len(held := held[: len(chunks)]) < len(chunks):
+        return None
+    counts, me = Counter(name for _, found in held for name in found), reader.shared.plans.view.name
+    helper = max(counts, key=lambda n: (counts[n], n == me, digest_of(n.encode() + chunks[0])))
+    sources = [
+        Source(i, names[i], helper if helper in found else found[0], sizes.get(i, 0))
+        for i, found in held
+    ]
+    return helper, ComputeChunk(k, index, tuple(sources), sizes[index] if index < k else 0)
+
+
+def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedReply:
+    if op.index < op.k:
+        behind_the_end = dict.fromkeys(range(len(known), op.k), b"")
+        return ComputedReply(compute(known | behind_the_end, op.index)[: op.size])
+    # Parity has no name yet that would show a wrong byte.
+    chunks = [verify(source.digest, known[source.index]) for source in op.sources]
+    parity = make_parity(chunks, op.k, op.index)
+    return ComputedReply(parity, digest_of(parity), tuple(map(len, chunks)))
+
+
+def _make_here(
+    fragment: Fragment, may_be_cut: bool, digests: Sequence[bytes], chunks: Sequence[bytes]
+) -> Made:
+    k, index, cut = fragment.k, fragment.index, None
+    if may_be_cut and (found := cut_stripe(k, fragment.stripes, digests, chunks)):
+        cut, chunks = found
+        digests = cut.pieces
+    if index >= k:
+        parity = make_parity(chunks, k, index)
+        return Made(digest_of(parity), parity, [*map(len, chunks)], cut)
+    return Made(digests[index], chunks[index], cut=cut) if index < len(chunks) else Made(cut=cut)

@@ -1,0 +1,156 @@
+"""Measures the disk space that this member's fragments take, for each bucket.
+
+A measurement reads the bucket's fragment rows, and then the sizes of a sample of their chunk files.
+It begins only when somebody asks for the result. A small bucket is measured at once. A large one is
+measured in the background, and the previous result is used meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+from typing import NamedTuple
+
+import attrs
+from twisted.internet.defer import DeferredLock
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.features.erasure_coding.messages import FragmentUsage
+from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
+from dynamo.features.erasure_coding.rules.sampling import ChunkSample
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.records import fragment_rows, record_rows
+from dynamo.kernel.storage.records.record_store import RecordStore
+
+READS_PER_STEP, CHUNKS_PER_STEP = 64, 10_000
+"""The rows or chunk files that one step reads, and the chunks after which it takes no more rows."""
+
+PROMPT_STEPS, PROMPT_S = 16, 0.5
+"""The steps and the seconds that a caller waits for a new result."""
+
+REST_PER_STEP_S = 0.5
+"""Seconds for which a result is reused, for each step that it took beyond `PROMPT_STEPS`."""
+
+
+class Measured(NamedTuple):
+    """The result for one bucket."""
+
+    terms: Terms
+    usage: FragmentUsage
+    growth: int
+    """The additional bytes that these fragments take after their conversion to a smaller k."""
+
+    free: int | None
+    """The free space of the disk at that time."""
+
+
+@attrs.define(eq=False)
+class _Measurement:
+    """A measurement in progress."""
+
+    plan: CodePlan
+    records: RecordStore
+    commits: int
+    """The number of commits when it began."""
+
+    steps: int = 0
+    _cursor: bytes | None = b""
+    _held: ChunkSample[tuple[bool, float]] = attrs.field(factory=ChunkSample)
+    """The chunks of fragments: True for data, and the growth for each of their bytes."""
+
+    _replicas: ChunkSample[float] = attrs.field(factory=ChunkSample)
+    """The chunks that this member would keep without erasure coding, with their lengths."""
+
+    _sums: Counter[str] = attrs.field(factory=Counter)
+
+    def step(self) -> Measured | None:
+        """Do a bounded piece of work, in any thread. Return the result when it is complete."""
+        self.steps += 1
+        if self._cursor is not None:
+            self._cursor = self._read_rows(self._cursor)
+            return None
+        held, sums = self._held, self._sums
+        for digest in list(islice(held.values, READS_PER_STEP)):
+            is_data, growth = held.values.pop(digest)
+            stored, content = (held.weight * n for n in self.records.chunks.measure(digest))
+            sums.update(stored=stored, growth=round(growth * stored))
+            if is_data:
+                sums.update(data_stored=stored, data=content)
+        if held.values:
+            return None
+        replicas = round(self._replicas.weight * sum(self._replicas.values.values()))
+        is_exact = held.weight == self._replicas.weight == 1
+        usage = FragmentUsage(sums["stored"], sums["data"], sums["data_stored"], replicas, is_exact)
+        return Measured(self.plan.terms, usage, sums["growth"], self.records.chunks.free_bytes())
+
+    def _read_rows(self, start: bytes) -> bytes | None:
+        view, chunks = self.records.engine.view(), 0
+        rows = fragment_rows.rows_under(view, self.plan.bucket_id, start)
+        for number, row in enumerate(list(islice(rows, READS_PER_STEP + 1))):
+            if number == READS_PER_STEP or chunks > CHUNKS_PER_STEP:
+                return row
+            if (fragment := fragment_rows.read_sound_row(view, row)) is not None:
+                self._add(view, row, fragment)
+                chunks += len(fragment.chunks)
+        return None
+
+    def _add(self, view: View, row: bytes, fragment: Fragment) -> None:
+        plan, growth = self.plan, 0.0
+        if fragment.k > plan.k:
+            is_converted = any(fragment_rows.rows_under(view, row[:-2] + bytes([plan.k])))
+            growth = -1 if is_converted else fragment.k / plan.k - 1
+        for digest in fragment.own_chunks:
+            self._held.add(digest, (fragment.index < fragment.k, growth))
+        record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, fragment.key).record
+        for version in record.versions:
+            if version.coded and version.chunks == fragment.chunks:
+                for digest in version.chunks:
+                    self._replicas.add(digest, version.size / len(version.chunks))
+
+
+@attrs.define(eq=False)
+class UsageMeter:
+    """The measurements of one member."""
+
+    plans: Plans
+    clock: IReactorTime
+    _results: dict[bytes, Measured] = attrs.field(factory=dict)
+    _valid: dict[bytes, tuple[int, float]] = attrs.field(factory=dict)
+    """For each result, the number of commits that it reflects, and until when it is reused."""
+
+    _running: dict[bytes, _Measurement] = attrs.field(factory=dict)
+    _turn: DeferredLock = attrs.field(factory=DeferredLock)
+
+    def result(self, plan: CodePlan) -> Measured | None:
+        """Return the latest result under this plan, or None if there is none yet."""
+        found = self._results.get(plan.bucket_id)
+        return found if found is not None and found.terms == plan.terms else None
+
+    async def refresh(self, plans: list[CodePlan]) -> None:
+        """Measure those of the buckets whose results are out of date, and wait briefly for it."""
+        records, now = self.plans.records, self.clock.seconds()
+        for bucket_id in self._results.keys() - self.plans.watched.keys():
+            del self._results[bucket_id], self._valid[bucket_id]
+        for plan in plans:
+            commits, until = self._valid.get(plan.bucket_id, (0, 0.0))
+            if self.result(plan) is None or (commits != records.committer.commits and now >= until):
+                begun = _Measurement(plan, records, records.committer.commits)
+                self._running.setdefault(plan.bucket_id, begun)
+        for _ in range(PROMPT_STEPS * len(plans)):
+            if self.clock.seconds() >= now + PROMPT_S or not await self.step():
+                break
+
+    async def step(self) -> bool:
+        """Advance the measurement that has had the fewest steps. Return False if there is none."""
+        async with self._turn:
+            if not self._running:
+                return False
+            bucket_id, running = min(self._running.items(), key=lambda item: item[1].steps)
+            if (found := await self.plans.records.preloader.call(running.step)) is not None:
+                rest_s = REST_PER_STEP_S * max(running.steps - PROMPT_STEPS, 0)
+                self._results[bucket_id] = found
+                self._valid[bucket_id] = running.commits, self.clock.seconds() + rest_s
+                del self._running[bucket_id]
+            return True

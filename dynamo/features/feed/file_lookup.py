@@ -1,0 +1,188 @@
+"""Finds the present state of the files that the members' logs name.
+
+A state is reported only when a majority of the file's owners has it. So the loss of a disk does not
+take back what a reader was told, and each later look finds that state or a newer one. Mostly all
+copies are equal, and one message to each member settles many files. Otherwise the copies are
+written back, and the file is read as in a strict bucket (`dynamo.features.conditional_writes`).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence, Set
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import DynamoError
+from dynamo.features.feed.messages import FeedLook
+from dynamo.features.feed.rules.page import FileFinding, PageWork
+from dynamo.features.feed.rules.position import Scope
+from dynamo.features.feed.rules.replica_states import (
+    FileCopy,
+    FileRecords,
+    FileState,
+    merge_records,
+)
+from dynamo.features.versioning.reader import find_newest
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.ring.preference_list import PreferenceList
+
+PATIENCE_S = 1.0
+"""Seconds after which a page goes on without a member that is silent."""
+
+MAJORITY = RequestOptions(r="quorum", w="quorum", quorum="strict", timeout=3.0)
+
+
+@attrs.define(eq=False)
+class Looker:
+    """The looks at the files of one page."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    scope: Scope
+    page: PageWork
+
+    members: set[str]
+    """The members that have answered all questions about this page so far."""
+
+    order: int
+    """The order that the members are to remember."""
+
+    is_late: bool
+    """True if the reader was away so long that members may have forgotten deleted files."""
+
+    why_held: str = ""
+    """The reason why the state of a file could not be found, or ""."""
+
+    async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
+        """Return what is found of some files. Those that too few owners can tell are missing."""
+        coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
+        quorum = attrs.evolve(
+            coordinator.replicas.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True
+        )
+        prefer = coordinator.replicas.preferences.preference_list
+        owners = {file: prefer(bucket_id, file, quorum.copies, True) for file in files}
+        findings: dict[bytes, FileFinding] = {}
+        slow: dict[bytes, Deferred[FileFinding | None]] = {}
+        in_flight = coordinator.replicas.in_flight
+        with in_flight.work() as since:
+            for file, copies in (await self._fetch_copies(owners)).items():
+                found = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
+                if found is not None:
+                    findings[file] = found
+                else:
+                    reading = self._find_by_read(file, copies, owners[file], quorum, since)
+                    slow[file] = Deferred.fromCoroutine(reading)
+            for file, read in slow.items():
+                if (found := await read) is not None:
+                    findings[file] = found
+        return findings
+
+    async def _fetch_copies(
+        self, owners: Mapping[bytes, PreferenceList]
+    ) -> dict[bytes, dict[str, FileCopy]]:
+        """Ask the owners of each file, and all other members that have named it."""
+        wanted = defaultdict[str, list[bytes]](list)
+        for file, preference in owners.items():
+            for name in self.page.holders[file].union(preference.all_owners):
+                wanted[name].append(file)
+        view = self.coordinator.view
+        calls = {}
+        for name in sorted(self.members & wanted.keys()):
+            log = self.page.logs.get(name)
+            after = log.last if log is not None and log.is_at_end else 0
+            op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.order)
+            calls[name] = view.replica(name).call(op)
+        replies, _ = await gather_replies(self.coordinator.clock, calls, PATIENCE_S)
+        self.members -= calls.keys() - replies.keys()
+        copies: dict[bytes, dict[str, FileCopy]] = {file: {} for file in owners}
+        for name, reply in replies.items():
+            for file, copy in zip(wanted[name], reply.copies, strict=False):
+                copies[file][name] = copy
+        return copies
+
+    def _find_in_copies(
+        self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
+    ) -> FileFinding | None:
+        """Return the finding if all that any copy knows is no news, or on most owners."""
+        sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
+        merged = next(iter(sound.values()), FileRecords())
+        equal = [name for name, records in sound.items() if records == merged]
+        if len(equal) < len(sound):
+            merged = merge_records([*sound.values()], latest=latest)
+            equal = [name for name, records in sound.items() if records.has_same_versions(merged)]
+        version_id, version = merged.current(latest=latest) or ("", None)
+        state = merged.state(version_id, version)
+        witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
+        quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
+        is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
+        if is_void or (equal and self._is_no_news(file, state, witnesses, owners)):
+            return FileFinding(None, copies)
+        is_majority = owners.majorities.is_met
+        if not is_majority({name for name in equal if copies[name].counts}):
+            return None
+        return FileFinding(state, copies)
+
+    def _is_no_news(
+        self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
+    ) -> bool:
+        """Return True if the reader has been told a state, or if the state is older than it."""
+
+        def suffice(names: Set[str]) -> bool:
+            # The owners by a new ring cannot have had the state before.
+            return any(len(group & names) >= needed for group, needed in owners.majorities.groups)
+
+        page = self.page
+        is_known = page.has_only_moved(file, state) or page.is_known(state, witnesses, suffice)
+        return is_known and not self.is_late
+
+    async def _find_by_read(
+        self,
+        file: bytes,
+        copies: Mapping[str, FileCopy],
+        owners: PreferenceList,
+        quorum: QuorumOptions,
+        since: int,
+    ) -> FileFinding | None:
+        """Bring the copies to a majority of the owners, and read the file. None if that fails."""
+        if not owners.majorities.is_met(copies.keys()):
+            self.why_held = _explain_hold(copies, owners)
+            return None
+        sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
+        merged = merge_records([*sound.values()], latest=quorum.keeps_latest)
+        coordinator, by_key = self.coordinator, {n: r.by_key(file) for n, r in sound.items()}
+        try:
+            for key, record in merged.by_key(file).items():
+                held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
+                record_id = (self.bucket.bucket_id, key)
+                await coordinator.replicas.write_back.confirm(
+                    record_id, record, held, quorum, since
+                )
+            newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
+        except DynamoError as error:
+            corrupt = copies.keys() - sound.keys()
+            if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
+                return FileFinding(None, copies)  # The repair or the next write makes new entries.
+            self.why_held = _explain_hold(copies, owners) or str(error)
+            return None
+        if newest is None:
+            return FileFinding(merged.state("", None), copies)
+        return FileFinding(merged.state(newest.id, newest.version.strip()), copies)
+
+
+def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
+    """Return a sentence on the owners that are missing for a majority, or "" if none are."""
+    counting = {name for name, copy in copies.items() if copy.counts}
+    if owners.majorities.is_met(counting):
+        return ""
+    said = (
+        f"{name} {'still fetches its data' if name in copies else 'did not answer'}"
+        for name in sorted(set(owners.all_owners) - counting)
+    )
+    return f"It needs most owners of a changed file, but {' and '.join(said)}."

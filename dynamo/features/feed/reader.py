@@ -1,0 +1,288 @@
+"""Reads the feed of a bucket for a client, from the logs of all members.
+
+A page takes two rounds. The members first name the files that have changed behind the reader's
+position. Then their owners tell the state of these files (`dynamo.features.feed.file_lookup`). No
+node remembers anything of a reader. docs/internals/features/feed.md explains why no change is
+missed.
+"""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.defer import DeferredSemaphore
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import NotOffered, NotReady
+from dynamo.features.feed.file_lookup import PATIENCE_S, Looker
+from dynamo.features.feed.long_polling import Waiters
+from dynamo.features.feed.messages import FeedRead
+from dynamo.features.feed.rules.changes import (
+    EVERYTHING,
+    PAGE_MAX,
+    Change,
+    ChangePage,
+    PositionExpired,
+)
+from dynamo.features.feed.rules.page import MemberNews, PageWork
+from dynamo.features.feed.rules.position import (
+    Position,
+    Scope,
+    decode_position,
+    encode_position,
+    tag_of,
+)
+from dynamo.features.feed.rules.sequencers import take_orders
+from dynamo.features.feed.rules.subscriptions import LISTENED, listened_until_ms
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import NULL
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.text.phrases import spoken_time
+
+SETTLE_S = 0.1
+"""Seconds that a change gets to reach all its owners before it is looked at."""
+
+BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
+"""The same for a reader that waits, if more files than these have changed. Its next page is then
+fuller, and so costs less for each change."""
+
+LOOKED_MAX = 128
+"""Files that are looked at in one exchange, so that the members serve their clients in between."""
+
+LOOKS_MAX = 16
+"""Such exchanges at the same time, for all readers on this node."""
+
+WORK_S = 5.0
+"""Seconds after which a page ends, and after which a reader gets an empty one if all entries so far
+were repeats."""
+
+ASK_AGAIN_S = 10.0
+"""Seconds after which a reader that waits asks the members, although none has woken it."""
+
+RETRY_S = 1.0
+"""The same while a member or a file could not be read."""
+
+
+@attrs.frozen
+class _Outcome:
+    """The outcome of the two rounds."""
+
+    changes: tuple[Change, ...]
+    position: Position
+    has_more: bool
+    pause_s: float
+    """The time after which a reader that waits asks again, unless a member wakes it before."""
+
+    is_complete: bool = False
+
+
+@attrs.define(eq=False)
+class FeedReader:
+    """The part of a node that reads feeds. It implements
+    `dynamo.features.feed.rules.changes.Feed`."""
+
+    coordinator: Coordinator
+    keep_ms: int
+    """Time for which a reader may stay away."""
+
+    waiters: Waiters
+    _look_slots: DeferredSemaphore = attrs.field(
+        factory=lambda: DeferredSemaphore(LOOKS_MAX), init=False
+    )
+
+    @property
+    def _clock(self) -> IReactorTime:
+        return self.coordinator.clock
+
+    async def read(
+        self,
+        bucket: str,
+        after: str | None,
+        *,
+        wait_s: float = 0.0,
+        limit: int = PAGE_MAX,
+        prefix: str = "",
+        with_minor: bool = False,
+    ) -> ChangePage:
+        """Return the next page, as `Feed.read` describes it."""
+        scope, began = Scope(prefix.encode(), with_minor), self._clock.seconds()
+        given = None if after is None or after == EVERYTHING else decode_position(after, scope)
+        found = await self._listen(bucket)
+        position = given or await self._begin(found, scope, with_all=after is not None)
+        outcome = _Outcome((), position, False, 0.0)
+        while after is not None or wait_s:
+            with self.waiters.watch(found.bucket_id) as watch:
+                is_waiting = self._clock.seconds() < began + wait_s
+                outcome = await self._read_page(found, scope, outcome.position, limit, is_waiting)
+                now = self._clock.seconds()
+                if outcome.changes or now >= began + max(wait_s, WORK_S * outcome.has_more):
+                    break
+                if outcome.has_more:
+                    await self._sleep(0)
+                else:
+                    if await watch.wait(min(outcome.pause_s, began + wait_s - now)):
+                        await self._sleep(SETTLE_S)
+                    if self.waiters.is_stopped:
+                        break
+            found = await self.coordinator.find_bucket(bucket)
+        text = encode_position(outcome.position, scope)
+        since_ms = outcome.position.since_ms
+        return ChangePage(outcome.changes, text, outcome.has_more, since_ms, outcome.is_complete)
+
+    async def _listen(self, name: str) -> Bucket:
+        """Return a bucket, when its members know that a reader may come back within `keep_ms`."""
+        coordinator = self.coordinator
+        bucket, now_ms = await coordinator.find_bucket(name), coordinator.wall_ms()
+        until_ms = listened_until_ms(bucket.properties)
+        if until_ms >= now_ms + self.keep_ms:
+            return bucket
+        protocol = coordinator.view.protocol
+        if not until_ms and not protocol.all_speak(HOSTS_AND_FEEDS):
+            older = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
+            raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
+        # With the spare time, the bucket changes about once a day.
+        text = str(now_ms + self.keep_ms + self.keep_ms // 7)
+
+        def prolong(known: BucketProperties) -> dict[str, str]:
+            # Another reader may have been faster.
+            return {} if listened_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
+
+        return await coordinator.change_documents(name, prolong)
+
+    async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
+        """Return the position at the present ends of the logs, before or behind all files."""
+        position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
+        news = await self._fetch_news(position, scope, 1, is_waiting=False)
+        read = {tag_of(name): each.log.last for name, each in news.items()}
+        return Position(
+            bucket.bucket_id,
+            max(each.stamp for each in news.values()),
+            position.since_ms,
+            read=read,
+            passing=frozenset(read if with_all else ()),
+            is_first_pass=with_all,
+            skipped_ms=0 if with_all else min(each.now_ms for each in news.values()),
+        )
+
+    def _members(self) -> list[str]:
+        """Return the members of both rings."""
+        view = self.coordinator.view
+        rings = [view.ring] if view.second_ring is None else [view.ring, view.second_ring]
+        return sorted({member.name for ring in rings for member in ring.members})
+
+    async def _fetch_news(
+        self, position: Position, scope: Scope, limit: int, *, is_waiting: bool
+    ) -> dict[str, MemberNews]:
+        """Ask all members that may be up. Raises `NotReady` if most nodes do not answer."""
+        view, members = self.coordinator.view, self._members()
+        # Each file is named by a few members, so a large cluster needs fewer names from each.
+        share = min(limit, max(LOOKED_MAX, 4 * limit // len(members)))
+        calls = {}
+        for name in members:
+            if name == view.name or is_there(view, name):
+                tag = tag_of(name)
+                passed = position.passed if tag in position.passing else None
+                waiter = view.name if is_waiting else ""
+                after = position.read.get(tag, 0)
+                op = FeedRead(position.bucket_id, scope, after, share, passed, waiter)
+                calls[name] = view.replica(name).call(op)
+        replies, _ = await gather_replies(self._clock, calls, PATIENCE_S)
+        news = {name: replies[name].news for name in sorted(replies)}
+        if 2 * len(hosts_of(news)) < len(hosts_of(members)):
+            silent = ", ".join(hosts_of(name for name in members if name not in news))
+            raise NotReady(f"A feed needs at least half of the nodes, and {silent} did not answer.")
+        return news
+
+    async def _read_page(
+        self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
+    ) -> _Outcome:
+        if position.bucket_id != bucket.bucket_id:
+            raise PositionExpired("This position is of another bucket, or of a deleted one.")
+        coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
+        news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
+        members = self._members()
+        page = PageWork(position, news, set(members), limit, with_minor=scope.with_minor)
+        is_late = position.since_ms < asked_ms - self.keep_ms
+        if is_late and page.strangers:
+            days = spoken_time(self.keep_ms / 1000)
+            raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
+        await self._settle(page, is_waiting)
+        first, remembered = take_orders(news, position.order, limit)
+        looker = Looker(coordinator, bucket, scope, page, set(news), remembered, is_late)
+        await self._look(looker)
+        behind, has_more = page.finish(first + limit, asked_ms)
+        # A member that has named entries will not wake the reader, so it is asked once more.
+        pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
+        if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
+            pause_s = RETRY_S
+        changes = _changes_of(page, bucket, first, asked_ms)
+        outcome = _Outcome(changes, behind, has_more, pause_s, page.is_complete)
+        if looker.why_held and len(outcome.changes) < limit:
+            outcome = await self._read_ahead(looker, outcome, limit - len(outcome.changes))
+        if page.is_held_up and not (page.has_moved or outcome.has_more):
+            raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
+        return outcome
+
+    async def _look(self, looker: Looker) -> None:
+        """Look at the files of a page, until it is complete or its time is over."""
+        page, until = looker.page, self._clock.seconds() + WORK_S
+        while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
+            page.take(await self._look_slots.run(looker.look, files))
+            await self._sleep(0)  # A node that is alone has not waited for anybody.
+
+    async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:
+        """Add to the outcome of a page the changes behind the files at which its logs wait."""
+        start, scope = held.page.place_ahead(before.position), held.scope
+        if not start.read:
+            return before
+        news = await self._fetch_news(start, scope, limit, is_waiting=False)
+        waiting = {name: each for name, each in news.items() if tag_of(name) in start.read}
+        page = PageWork(
+            start, waiting, set(waiting), limit, with_minor=scope.with_minor, is_ahead=True
+        )
+        await self._settle(page, is_waiting=False)
+        first, remembered = take_orders(news, start.order, limit)
+        await self._look(attrs.evolve(held, page=page, members=set(news), order=remembered))
+        position, has_more = page.finish_ahead(before.position, first + limit)
+        found = _changes_of(page, held.bucket, first, self.coordinator.wall_ms())
+        newer = {change.key for change in found}
+        changes = (*(each for each in before.changes if each.key not in newer), *found)
+        # A reader that gets changes from here must not believe that it has all.
+        return _Outcome(changes, position, before.has_more or has_more or bool(found), RETRY_S)
+
+    async def _settle(self, page: PageWork, is_waiting: bool) -> None:
+        """Wait until the youngest entry of a page is old enough."""
+        age_ms = page.youngest_ms
+        settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
+        if age_ms is not None and age_ms < settle_s * 1000:
+            await self._sleep(settle_s - max(age_ms, 0) / 1000)
+
+    async def _sleep(self, seconds: float) -> None:
+        await deferLater(self._clock, seconds)  # type: ignore[arg-type]
+
+
+def _changes_of(
+    page: PageWork, bucket: Bucket, first_order: int, now_ms: int
+) -> tuple[Change, ...]:
+    plain_id = NULL if versioning_of(bucket.properties) else ""
+    return tuple(
+        Change(
+            file.decode(),
+            "deleted" if state.is_deleted else "stored",
+            state.version,
+            plain_id if state.version_id == NULL else state.version_id,
+            wall_ms_of(state.stamp) or now_ms,
+            order,
+            is_minor,
+            state.is_deleted and state.is_expired,
+            page.unread_ms,
+            state.author,
+        )
+        for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)
+    )

@@ -1,0 +1,64 @@
+"""Decides how long entries and tombstones stay for the readers of feeds."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.feed.rules.replica_states import is_deleted_since
+from dynamo.features.feed.rules.subscriptions import is_listened, listened_until_ms
+from dynamo.features.feed.storage import logs
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.membership.cluster_clock import AgreedClock
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.records.record_store import RecordStore
+
+IDLE_MAX_S = 60.0
+"""Longest time in seconds between two looks for entries that are too old."""
+
+
+@attrs.define(eq=False)
+class LogTrimming(Task):
+    """The task that deletes old entries and unread logs. It is the feed's `TombstoneKeeper` too."""
+
+    name = "feeds"
+
+    records: RecordStore
+    keep_ms: int
+    clock: AgreedClock
+
+    def __attrs_post_init__(self) -> None:
+        self.idle_s = min(IDLE_MAX_S, self.keep_ms / 4000)
+
+    def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
+        """Return True if a reader may still have to learn of a delete from a member that is new."""
+        bucket = self.records.buckets.by_id.get(bucket_id)
+        if bucket is None or not is_listened(bucket.properties, now_ms):
+            return False
+        return is_deleted_since(key, tombstone, now_ms - self.keep_ms)
+
+    async def step(self) -> bool:
+        """Delete some rows. Return True if there were any, because then there may be more."""
+        rows = self._unwanted(self.records.engine.view())
+        if rows:
+            await self.records.submit(lambda txn, _: logs.drop_rows(txn, rows), frees_space=True)
+        return bool(rows)
+
+    def _unwanted(self, view: View) -> list[bytes]:
+        now_ms, rows = self.clock.wall_ms(), list[bytes]()
+        for bucket_id in logs.logged_buckets(view):
+            if self._has_ended(bucket_id, now_ms):
+                rows += logs.all_rows(view, bucket_id)
+            else:
+                rows += logs.old_rows(view, bucket_id, now_ms - self.keep_ms)
+            if len(rows) >= logs.DROPPED_MAX:
+                break
+        return rows
+
+    def _has_ended(self, bucket_id: bytes, now_ms: int) -> bool:
+        bucket = self.records.buckets.by_id.get(bucket_id)
+        if bucket is None:
+            return bucket_id in self.records.buckets.gone
+        # A reader may have come before the news that somebody listens.
+        had_reader = listened_until_ms(bucket.properties) > 0
+        return had_reader and not is_listened(bucket.properties, now_ms)

@@ -1,0 +1,162 @@
+"""The members' copies of a file, and the state of the file that follows from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from dynamo.features.feed.rules.changes import EXPIRED
+from dynamo.features.feed.rules.entries import file_of
+from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of
+from dynamo.kernel.model.formats.merge_attributes import REMOVED, RETENTION
+from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
+from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, Record, Version
+
+VERSIONS = b"\0" + VERSION_MARK
+"""Stands between the name of a file and the id of a version, in the key of the version's record."""
+
+
+class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The records that tell which version of a file is the current one, without content."""
+
+    own: Record = EMPTY
+    versions: tuple[tuple[str, Record], ...] = ()
+    """Ids and records of the other versions, from the newest to the first that is not deleted."""
+
+    def by_key(self, file: bytes) -> dict[bytes, Record]:
+        others = {file + VERSIONS + name.encode(): record for name, record in self.versions}
+        return {file: self.own, **others}
+
+    def has_same_versions(self, other: FileRecords) -> bool:
+        """Return True if both know the same."""
+        if len(self.versions) != len(other.versions) or not self.own.has_same_versions(other.own):
+            return False
+        pairs = zip(self.versions, other.versions, strict=True)
+        return all(mine[0] == its[0] and mine[1].has_same_versions(its[1]) for mine, its in pairs)
+
+    def current(self, *, latest: bool) -> tuple[str, Version] | None:
+        """Return the id and the current version, which may be a delete marker, or None."""
+        null = (self.own.newest() if latest else self.own).siblings()
+        if self.versions:
+            name, record = self.versions[-1]
+            live = record.siblings()
+            if live and not (null and null[0].stamp > stamp_of(name)):
+                return name, live[0]
+        return (NULL, null[0]) if null else None
+
+    def is_expired(self, current: Version | None) -> bool:
+        """Return True if a lifecycle rule has deleted the file, whose `current` version is this."""
+        records = (self.own, *(record for _, record in self.versions))
+        deleted = (version for record in records for version in record.versions)
+        last = current or max(deleted, key=lambda version: version.stamp, default=None)
+        return last is not None and (EXPIRED in last.meta or bool(text_of(last.notes, EXPIRED)))
+
+    def author(self, current: Version | None) -> Author | None:
+        """Return who has made the `current` version, or has deleted the file. None if not known."""
+        if current is not None:
+            return author_of(current)
+        if self.is_expired(None):
+            return Author(LIFECYCLE_RULE)
+        # A version that was deleted by its id does not say by whom.
+        stamp = self.last_stamp()
+        return next((author_of(v) for v in self.own.versions if v.stamp == stamp), None)
+
+    def state(self, version_id: str, current: Version | None) -> FileState:
+        """Return the state of the file, whose `current` version has this id."""
+        stamp = max(self.last_stamp(), 0 if current is None else current.stamp)
+        return FileState(version_id, current, stamp, self.is_expired(current), self.author(current))
+
+    def last_stamp(self) -> int:
+        """Return the stamp of the last write or delete, 0 if there is none."""
+        stamp = last_stamp(self.own)
+        for _, record in self.versions:
+            stamp = max(stamp, last_stamp(record))
+        return stamp
+
+
+class FileCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A member's copy of a file."""
+
+    records: FileRecords | None
+    """None if a record is corrupt."""
+
+    counts: bool = False
+    """True if the member has missed nothing that it knows of, so that it is part of a quorum."""
+
+    is_unchanged: bool = False
+    """True if the member's log has no entry for the file behind the number that it was asked."""
+
+
+class FileState(msgspec.Struct, frozen=True, gc=False):
+    """The state of a file on a majority of its owners."""
+
+    version_id: str
+    version: Version | None
+    stamp: int
+    """The stamp of the last change, 0 if it is not known."""
+
+    is_expired: bool = False
+    author: Author | None = None
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.version is None or is_delete_marker(self.version)
+
+    @property
+    def is_dated(self) -> bool:
+        """False if the stamp may be older than the last change, as that of an expiry can be."""
+        return bool(self.stamp) and not (self.is_deleted and self.version_id == NULL)
+
+    @property
+    def touched_ms(self) -> int:
+        """The time of the last change, also of a note.
+
+        A mirror stores a version under its old stamp, and only a note says when it has come. The
+        stamp of a retention is no time.
+        """
+        notes = () if self.version is None else self.version.notes
+        return wall_ms_of(max([self.stamp, *(n.stamp for n in notes if n.name != RETENTION)]))
+
+
+def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords:
+    """Return all that the copies know together."""
+    own, versions = EMPTY, dict[str, Record]()
+    for copy in copies:
+        own = own.merge(copy.own, latest=latest)
+        for name, record in copy.versions:
+            versions[name] = versions.get(name, EMPTY).merge(record, latest=latest)
+    return FileRecords(own, up_to_first_live(sorted(versions.items())))
+
+
+def up_to_first_live(versions: Iterable[tuple[str, Record]]) -> tuple[tuple[str, Record], ...]:
+    """Return the first of a file's versions, up to one that is not deleted."""
+    found = []
+    for version in versions:
+        found.append(version)
+        if version[1].siblings():
+            break
+    return tuple(found)
+
+
+def last_stamp(record: Record) -> int:
+    """Return the stamp of a record's last write or delete, 0 if it has none.
+
+    A delete in a bucket with siblings has one only if it has an id.
+    """
+    stamp = 0
+    for write, made in record.replaced.items():
+        if len(write) != REFUSAL_BYTES:
+            stamp = max(stamp, made)
+    for version in record.versions:
+        stamp = max(stamp, version.stamp)
+        if version.deleted:
+            stamp = max([stamp, *(note.stamp for note in version.notes if note.name == REMOVED)])
+    return stamp
+
+
+def is_deleted_since(key: bytes, tombstone: Record, since_ms: int) -> bool:
+    """Return True if a tombstone is that of a file or a version that was deleted after a time."""
+    return bool(file_of(key)) and last_stamp(tombstone) > since_ms << LOGICAL_BITS

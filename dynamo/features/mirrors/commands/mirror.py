@@ -1,0 +1,361 @@
+"""The verbs `dynamo mirror add`, `ls`, `rm`, `resume`, `verify` and `wait`."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import SECONDS
+from dynamo.client.paths import BUCKET_NAME, STORED_PATH, read_path
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import Bar, print_table, print_text
+from dynamo.features.deliveries.rules.names import name_target
+from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
+from dynamo.features.mirrors.commands.remote import KEY_VARIABLE, rate, read_remote, with_remote
+from dynamo.features.mirrors.commands.verify_report import (
+    VerifiedSums,
+    compare,
+    describe_decision,
+    describe_repair,
+    explain_difference,
+    path_of,
+)
+from dynamo.text.phrases import names, printable, span, spoken_count
+
+Json = Mapping[str, Any]
+
+ADD_S = 300.0
+"""Seconds for which a node may try the other store."""
+
+PAGE_S = 86400.0
+"""Seconds for which a node may verify one page. A repair may send large files."""
+
+POLL_S = 0.5
+QUIET_S = 2.0
+"""Seconds for which nothing must have waited. The latest writes need a moment to reach the feed."""
+
+_DELETES = {"all": True, "markers": "markers", "none": False}
+_ABOUT_DELETES = {
+    "copied": "Deletes are copied too.",
+    "only markers": "Delete markers are copied too, but deleted versions stay there.",
+    "not copied": "Deletes are not copied.",
+}
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Copy buckets to other S3 stores, continuously."""
+
+
+@command.command("add")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@click.argument("target", metavar="URL|REMOTE[/BUCKET]")
+@click.option("--no-deletes", is_flag=True, help="Keep the copies of files that are deleted here.")
+@click.option(
+    "--deletes",
+    type=click.Choice(list(_DELETES)),
+    help="The deletes to copy. With `markers`, deleted versions stay there.  [default: all]",
+)
+@with_remote
+@with_cluster
+def add(
+    session: Session, place: str, target: str, no_deletes: bool, deletes: str | None, **options: Any
+) -> None:
+    """Copy all files of a bucket to another store, and from now on each change.
+
+    URL is the address of its S3 API, such as https://backup.example.com:9001. It needs the admin
+    token, and a key for that store in DYNAMO_REMOTE_KEY (ID.SECRET). A bucket's owner can give the
+    name of a remote instead. The bucket there has the same name unless you add another one.
+
+    Run it again to change the key or an option. What you do not name stays as it is.
+    """
+    if no_deletes and deletes not in (None, "none"):
+        raise click.UsageError("Give either --no-deletes or --deletes.")
+    deletes = "none" if no_deletes else deletes
+    client, source = session.client(ADD_S), read_path(place)
+    found = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
+    if found is None:
+        raise click.UsageError("Give a store and at most a bucket. The copies keep their names.")
+    remote, there = found[1], found[3] or source.bucket
+    if found[2]:
+        client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
+        wanted = {**read_remote(remote, **options), "prefix": source.key}
+        remote = _add_remote(client, wanted, f"{source.bucket}/{there}")
+    elif any(value is not None for value in options.values()):
+        raise click.UsageError("--limit, --ca and --region go with a URL, or `dynamo remote add`.")
+    body: dict[str, Any] = {"remote": remote, "bucket": there, "prefix": source.key}
+    before = {each["id"]: each for each in _find_all(client, source.bucket)}
+    body |= {"deletes": _DELETES[deletes]} if deletes else {}
+    answer = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
+    made = answer.json()
+    text = f"{printable(place)} is now copied to {made['url']}."
+    text += f" {_ABOUT_DELETES[_name_deletes(made)]}"
+    if made["deletes"] and not before.get(made["id"], made)["deletes"]:
+        text += " The copies that were kept so far stay, until `dynamo mirror verify --repair`."
+    if made.get("limits"):
+        text += f" {printable(' '.join(made['limits']))}"
+    elif made["loses_versions"]:
+        text += " That bucket keeps no versions, so it gets only the current ones."
+    if made["id"] not in before:
+        text += _tell_of_extras(made, _glance(client, made))
+    session.print_or_say(answer, f"{text} `dynamo mirror ls` shows how far it is.")
+
+
+def _name_deletes(mirror: Json) -> str:
+    return (
+        "copied" if mirror["deletes"] else "only markers" if mirror.get("markers") else "not copied"
+    )
+
+
+def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
+    """Store a remote for one mirror, if its store can be used. Return its name."""
+    name = name_target(remote["url"], only_for)
+    try:
+        client.ask("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
+    except Failure as failure:
+        if (
+            failure.code == "remote_failed"
+            and " 403 " in failure.message
+            and not remote.get("key_id")
+        ):
+            advice = f"Put a key for that store into {KEY_VARIABLE}, as ID.SECRET."
+            raise Failure(f"{failure.message} {advice}") from None
+        raise
+    return name
+
+
+@command.command("ls")
+@click.argument("bucket", type=BUCKET_NAME, default="")
+@with_cluster
+def listed(session: Session, bucket: str) -> None:
+    """List the mirrors, and how far behind they are."""
+    client = session.client()
+    mirrors = _find_all(client, bucket)
+    states = _read_states(client, mirrors)
+    if session.as_json:
+        told = [{**each, "delivery": states.get(_name(each))} for each in mirrors]
+        click.echo(json.dumps({"mirrors": told}, ensure_ascii=False))
+    elif not mirrors:
+        click.echo("There are no mirrors. `dynamo mirror add BUCKET URL` makes one.", err=True)
+    else:
+        rows = [
+            (
+                *(each["id"], f"{each['bucket']}/{each['prefix']}"),
+                (each["url"] or f"no remote {each['remote']}") + " (off)" * (not each["enabled"]),
+                *(_name_deletes(each), rate(each["bytes_per_second"])),
+            )
+            for each in mirrors
+        ]
+        print_table(("ID", "FILES", "COPIED TO", "DELETES", "LIMIT"), rows)
+        click.echo()
+        print_deliveries(list(states.values()), session.timing.wall(), everything=True)
+        for state in states.values():
+            if state["refused"] and state["state"] != "failing":
+                print_text(f"The last refusal in {state['bucket']}: {state['last_error']}")
+
+
+@command.command("rm")
+@click.argument("bucket", type=BUCKET_NAME)
+@click.argument("mirror_id", metavar="[ID]", default="")
+@with_cluster
+def remove(session: Session, bucket: str, mirror_id: str) -> None:
+    """End a mirror. The copies stay. ID is needed if the bucket has several."""
+    client = session.client()
+    mirror = _choose_one(client, bucket, mirror_id)
+    # It was there a moment ago. So if it is gone now, an earlier try has ended it.
+    answer = client.ask("DELETE", path_of(mirror), accept=(409,))
+    session.print_or_say(answer, "The mirror has ended. The copies stay as they are.")
+
+
+@command.command("resume")
+@click.argument("bucket", type=BUCKET_NAME)
+@click.argument("mirror_id", metavar="[ID]", default="")
+@click.option("--fetch", is_flag=True, help="Bring the files here that only the other side has.")
+@click.option("--overwrite", is_flag=True, help="Give up the copies that the mirror holds.")
+@with_yes
+@with_cluster
+def resume(
+    session: Session, bucket: str, mirror_id: str, fetch: bool, overwrite: bool, yes: bool
+) -> None:
+    """Let a mirror go on that holds copies, because they may be the last ones.
+
+    Both options show how many files they concern, and ask. Without one, the mirror only looks at
+    all files now, and tries the refused ones again.
+    """
+    if fetch and overwrite:
+        raise click.UsageError("Give either --fetch or --overwrite.")
+    client = session.client(PAGE_S)
+    mirror = _choose_one(client, bucket, mirror_id)
+    if not mirror["enabled"]:
+        raise Failure("The mirror is switched off. `dynamo mirror add` switches it on.")
+    decision = "fetch" if fetch else "overwrite" if overwrite else None
+    if decision and (question := describe_decision(session, client, mirror, decision)):
+        confirm(question, yes)
+    elif decision:
+        decision = None
+        click.echo("The other side has nothing to decide on.", err=True)
+    answer = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
+    doing = {"fetch": "fetches these files", "overwrite": "gives these copies up"}
+    text = f"The mirror {doing.get(decision or '', 'looks at all files')} now."
+    session.print_or_say(answer, f"{text} `dynamo mirror wait` waits until it is done.")
+
+
+@command.command("verify")
+@click.argument("bucket", type=BUCKET_NAME)
+@click.argument("mirror_id", metavar="[ID]", default="")
+@click.option("--content", is_flag=True, help="Download all copies, and compare each byte.")
+@click.option("--repair", is_flag=True, help="Make the copies like their originals.")
+@with_yes
+@with_cluster
+def verify(
+    session: Session, bucket: str, mirror_id: str, content: bool, repair: bool, yes: bool
+) -> None:
+    """Compare a bucket with its mirrors, file by file, and list what differs.
+
+    The exit status is 1 if anything still differs. A file that is just being copied may be listed.
+    A repair first shows how many copies it would overwrite and delete, and asks.
+    """
+    client, sums = session.client(PAGE_S), VerifiedSums()
+    mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
+    for mirror in mirrors:
+        if len(mirrors) > 1 and not session.as_json:
+            click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
+        if repair and (question := describe_repair(session, client, mirror)):
+            confirm(question, yes)
+        for page in compare(session, client, mirror, depth, repair=repair):
+            sums.add(page)
+            for each in page["differences"]:
+                told = {"mirror": mirror["id"], **each}
+                click.echo(json.dumps(told) if session.as_json else explain_difference(each))
+    text = sums.sum_up(has_read=content, has_repaired=repair)
+    if sums.left:
+        raise Failure(text)
+    states = _read_states(client, mirrors)
+    for mirror in mirrors:
+        if states.get(_name(mirror), {}).get("omissions"):
+            client.ask("POST", f"{path_of(mirror)}/resume", body={"verified": True})
+    click.echo(text, err=True)
+
+
+@command.command("wait")
+@click.argument("bucket", type=BUCKET_NAME, default="")
+@click.option(
+    "--timeout", type=SECONDS, metavar="SECONDS", default=86400.0, help="Give up after this time."
+)
+@with_cluster
+def wait(session: Session, bucket: str, timeout: float) -> None:
+    """Wait until the mirrors of a bucket, or of all, have nothing left to copy."""
+    timing, client = session.timing, session.client()
+    began = busy_at = timing.now()
+    glances: list[tuple[Json, list[Json]]] = []
+    with Bar(timing) as bar:
+        while True:
+            mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
+            states = _read_states(client, mirrors)
+            reasons = [_waits_for(each, states.get(_name(each))) for each in mirrors]
+            why, now = next(filter(None, reasons), ""), timing.now()
+            busy_at = now if why else busy_at
+            if now - busy_at >= QUIET_S:
+                if glances:
+                    break
+                glances = [(each, _glance(client, each)) for each in mirrors]
+                due = [m for m, found in glances if any(f["due"] or f["held"] for f in found)]
+                if not due:
+                    break
+                for mirror in due:
+                    client.ask("POST", f"{path_of(mirror)}/resume", body={})
+                busy_at = timing.now()
+            if why and now - began >= timeout:
+                raise Failure(f"Not all is copied after {span(now - began)}. {why}")
+            bar.show(why)
+            timing.sleep(POLL_S)
+    lacking = sorted({thing for state in states.values() for thing in state.get("omissions", ())})
+    text = f"All is copied, but some copies lack {names(lacking)}." if lacking else "All is copied."
+    text += "".join(_tell_of_extras(m, [f for f in found if f["risk"]]) for m, found in glances)
+    click.echo(printable(text) if mirrors else "All mirrors are switched off.", err=True)
+
+
+def _glance(client: NodeClient, mirror: Json) -> list[Json]:
+    """Return the differences that the first page of both listings shows."""
+    # A node of release 0.3 cannot do this, and neither can a key that may not read the files.
+    path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
+    return list(
+        client.ask("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
+    )
+
+
+def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
+    """Return a text that begins with a space if the other bucket has files which this one lacks."""
+    if not (keys := [each["key"] for each in found if each["difference"] in ("extra", "kept")]):
+        return ""
+    command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
+    return printable(
+        f" {mirror['url']} has files that this side lacks, such as {keys[0]}. They stay, and "
+        f"`{command}` brings them here."
+    )
+
+
+def _waits_for(mirror: Json, state: Json | None) -> str:
+    """Return what a mirror has not done yet, or "". Raise `Failure` if waiting does not help."""
+    name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
+    if state is None or state["state"] in ("unknown", "unserved"):
+        return printable(f"{name} does not run.")
+    if state.get("held") and not state["failing_since_ms"]:
+        raise Failure(printable(f"{name} waits for you. {state['last_error']}"))
+    if has_only_refused(state):
+        count, examples = name_refused(state)
+        raise Failure(printable(f"{name} cannot copy {count}: {examples}. {state['last_error']}"))
+    if state["state"] == "failing":
+        return printable(f"{name} fails: {state['last_error']}")
+    if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
+        return printable(f"{name} compares both sides.")
+    more = "at least " * state["has_more"] + spoken_count(state["waiting"], "file")
+    return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
+
+
+def _find_all(client: NodeClient, bucket: str) -> list[Json]:
+    """Return the mirrors of a bucket, or with "" of all."""
+    if bucket:
+        client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries")
+    mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
+    return [each for each in mirrors if bucket in ("", each["bucket"])]
+
+
+def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
+    """Return the mirror with an id, or with "" all of a bucket. Raise `Failure` for none."""
+    wanted = [m for m in _find_all(client, bucket) if mirror_id in ("", m["id"], m["remote"])]
+    if not wanted:
+        raise Failure("There is no such mirror. `dynamo mirror ls` lists all.", NOT_THERE)
+    return wanted
+
+
+def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
+    mirrors = _choose(client, bucket, mirror_id)
+    if len(mirrors) > 1:
+        ids = printable(names([each["id"] for each in mirrors]))
+        raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
+    return mirrors[0]
+
+
+def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str], Json]:
+    """Return the state of each mirror that is switched on, by its `_name`."""
+    return {
+        (bucket, each["id"]): each
+        for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)
+        for each in client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries").json()[
+            "deliveries"
+        ]
+        if each["kind"] == "copy"
+    }
+
+
+def _name(mirror: Json) -> tuple[str, str]:
+    return mirror["bucket"], mirror["delivery"]

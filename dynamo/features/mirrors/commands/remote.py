@@ -1,0 +1,131 @@
+"""The verbs `dynamo remote add`, `ls` and `rm`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.login import read_ca
+from dynamo.client.node_client import quoted
+from dynamo.client.option_types import RATE
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.text.keys import StoreKey, read_store_key
+from dynamo.text.phrases import MISSING, names, printable, size
+
+KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
+_VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
+
+
+def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options that describe a remote, for `read_remote`."""
+    limit = "Send at most so much per second for each mirror, such as 10MB. 0 ends the limit."
+    ca = "The certificate authority of the other store, if the nodes do not trust it anyway."
+    for option in (
+        click.option("--region", help="The region of the other store, if it does not tell it."),
+        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
+        click.option("--limit", type=RATE, metavar="SIZE", help=limit),
+    ):
+        verb = option(verb)
+    return verb
+
+
+def read_remote(url: str, region: str | None, ca: str | None, limit: int | None) -> dict[str, Any]:
+    """Return the body that describes a remote. It has only what the user has named."""
+    body: dict[str, Any] = {"url": url}
+    if key := _read_key():
+        body |= {"key_id": key.id, "secret": key.secret}
+        body |= {"session_token": key.session_token} if key.session_token else {}
+    if region is not None:
+        body["region"] = region
+    if ca is not None:
+        body["ca"] = read_ca(ca)
+    if limit is not None:
+        body["bytes_per_second"] = limit or None
+    return body
+
+
+def _read_key() -> StoreKey | None:
+    """Return the key for the other store. Ask for it unless the variable has it."""
+    text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
+    if not text and sys.stdin.isatty():
+        question = "Access key for the other store (ID.SECRET; nothing to set no new one)"
+        text = click.prompt(question, "", hide_input=True, show_default=False, err=True).strip()
+    if not (text or token):
+        return None
+    try:
+        key = read_store_key(text)
+    except ValueError as error:
+        raise Failure(f"{KEY_VARIABLE} {error}.", WRONG_USE) from None
+    if not "".join((*key, token)).isprintable():
+        why = "The key has a character that no key has, such as a line break. Copy it again."
+        raise Failure(why, WRONG_USE)
+    return key._replace(session_token=key.session_token or token)
+
+
+def rate(bytes_per_second: int | None) -> str:
+    """Return the limit of a bandwidth in words."""
+    return f"{size(bytes_per_second)}/s" if bytes_per_second else MISSING
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Name other S3 stores to which the owners of buckets may mirror them."""
+
+
+@command.command("add")
+@click.argument("name")
+@click.argument("url")
+@with_remote
+@with_cluster
+def add(session: Session, name: str, url: str, **options: Any) -> None:
+    """Allow a store for all buckets, or give a remote another address, key or limit.
+
+    URL is the address of its S3 API. The key for it is taken from DYNAMO_REMOTE_KEY (ID.SECRET), or
+    you are asked. A temporary key also needs DYNAMO_REMOTE_SESSION_TOKEN. Each owner of a bucket
+    can then write wherever that key can.
+    """
+    body = read_remote(url, **options)
+    answer = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
+    session.print_or_say(answer, f"This copies a bucket there:  dynamo mirror add BUCKET {name}")
+
+
+@command.command("ls")
+@with_cluster
+def listed(session: Session) -> None:
+    """List all remotes."""
+    answer = session.client().ask("GET", "/v1/remotes")
+    remotes = answer.json()["remotes"]
+    if session.as_json or not remotes:
+        session.print_or_say(answer, "There are no remotes. `dynamo remote add` names one.")
+        return
+    rows = [
+        (
+            *(each["name"], each["url"], each["key_id"] or MISSING),
+            rate(each["bytes_per_second"]),
+            each["only_for"].partition("/")[0] if each["only_for"] else "all buckets",
+        )
+        for each in remotes
+    ]
+    print_table(("NAME", "URL", "KEY", "LIMIT", "FOR"), rows)
+
+
+@command.command("rm")
+@click.argument("name")
+@with_yes
+@with_cluster
+def remove(session: Session, name: str, yes: bool) -> None:
+    """Forget a remote and its key. The copies there stay."""
+    client = session.client()
+    if all(each["name"] != name for each in client.ask("GET", "/v1/remotes").json()["remotes"]):
+        raise Failure(f"There is no remote {printable(name)}.", NOT_THERE)
+    mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
+    if buckets := sorted({each["bucket"] for each in mirrors if each["remote"] == name}):
+        confirm(f"The mirrors of {printable(names(buckets))} will stop. Forget the remote?", yes)
+    client.ask("DELETE", f"/v1/remotes/{quoted(name)}")

@@ -1,0 +1,242 @@
+"""The side of the process that owns the file. It serves a passed request like one of its own."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionLost
+from twisted.internet.interfaces import IReadDescriptor
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from dynamo.features.multicore.forwarding import connection as links
+from dynamo.features.multicore.forwarding.client_socket import ClientSocket
+from dynamo.features.multicore.forwarding.tickets import TicketCounter
+from dynamo.http.channel import report_request
+from dynamo.http.request import Request
+from dynamo.http.request_body import BufferedBody
+from dynamo.http.response_channel import FRESH_S
+from dynamo.http.site import Site
+from dynamo.kernel.hosts import PROCESSES_MAX
+
+
+class PassedChannel:
+    """Stands for the client's connection and its transport, for one request.
+
+    It has what `Request` and `Connections` use of a `Channel`. `handle` is the client's socket.
+
+    A short answer goes through the other process. A long one goes straight to the socket, unless
+    there is TLS or the client is slow. Its last byte always goes through the other process, so that
+    this one knows of the end before the client can close.
+    """
+
+    guest, is_busy, counted, key_id, factory = False, True, 0, "", None
+
+    _socket: ClientSocket | None = None
+    _may_write = _has_asked = False
+    _unsent = b""
+    _writable: Deferred[None] | None = None
+
+    def __init__(self, passed: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
+        self._passed, self.site, self._origin = passed, site, origin
+        if handle is not None:
+            self._socket = ClientSocket(handle, site.reactor)
+
+    @property
+    def transport(self) -> PassedChannel:
+        return self
+
+    def getPeer(self) -> IPv4Address | IPv6Address:
+        host, port = self._passed.client
+        return IPv6Address("TCP", host, port) if ":" in host else IPv4Address("TCP", host, port)
+
+    def getHost(self) -> None:
+        """Return None, because the other process does not tell at which address it was reached."""
+
+    def isSecure(self) -> bool:
+        return self._passed.is_secure
+
+    def stays_open(self) -> bool:
+        return self._passed.stays_open
+
+    def idle_since(self) -> None:
+        """Return None, because the connection is in use."""
+
+    def has_client_left(self, age: float = FRESH_S) -> bool:
+        """Return what `ResponseChannel.has_client_left` does. Either process may have paused."""
+        if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age:
+            return False
+        return self._socket.has_client_left()
+
+    @property
+    def blocked(self) -> bool:
+        """True if the handler has to wait before it sends the next piece."""
+        return not self._may_write or len(self._unsent) > 1
+
+    def send(self, data: bytes) -> None:
+        if self._may_write and self._socket is not None and data:
+            self._unsent = self._socket.write(self._unsent, memoryview(data)[:-1]) + data[-1:]
+        else:
+            self._unsent += data
+
+    def when_writable(self) -> Deferred[None]:
+        self._writable = Deferred()
+        self._wait()
+        return self._writable
+
+    def resume(self, handle: int | None, may_write: bool) -> None:
+        """Go on, for the other process has sent all. `handle` is the socket, if it comes now."""
+        if handle is not None:
+            self._socket = ClientSocket(handle, self.site.reactor)
+        self._go_on(may_write and self._socket is not None)
+
+    def _wait(self) -> None:
+        if self._may_write and self._socket is not None:
+            self._socket.wait_for_room(self._go_on)
+        elif self._has_asked or self._passed.is_secure:
+            self._send_piece(is_last=False)
+        else:
+            self._has_asked = True  # An empty piece asks for the socket.
+            self._origin.link.send(links.AnswerPiece(self._passed.number, b"", False, self.key_id))
+
+    def _go_on(self, may_write: bool) -> None:
+        self._may_write, data, self._unsent = may_write, self._unsent, b""
+        self.send(data)
+        if data and self.blocked:
+            self._wait()
+        elif self._writable is not None:
+            writable, self._writable = self._writable, None
+            writable.callback(None)
+
+    def requestDone(self, request: Request) -> None:
+        """Report the request as a `Channel` does, and send the rest of its answer."""
+        report_request(request, self.site.audit)
+        self._send_piece(is_last=True)
+        self.end()
+
+    def abort(self) -> None:
+        self._origin.link.send(links.BreakOff(self._passed.number))
+        self.end()
+
+    def _send_piece(self, *, is_last: bool) -> None:
+        data, self._unsent, self._may_write = self._unsent, b"", False
+        self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
+
+    def end(self) -> None:
+        """Free what the request has held."""
+        self._origin.requests.pop(self._passed.number, None)
+        if self.key_id:
+            self.site.connections.assign(self, "")  # type: ignore[arg-type]
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+
+class Origin:
+    """Another process of this host, which has connected to pass requests for `sites`."""
+
+    def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
+        self._sites, site = sites, sites[0]
+        self.link = links.SiblingLink(
+            connected, site.reactor, site.budget, self._receive, self._lost
+        )
+        self.requests: dict[int, Request] = {}
+        """The requests in progress, by their numbers."""
+        self._tickets: TicketCounter | None = None
+
+    def _receive(self, messages: list[links.LinkMessage]) -> None:
+        for message in messages:
+            if type(message) is links.Pass:
+                self._serve(message)
+            elif type(message) is links.SendMore:
+                self._resume(message)
+            elif type(message) is links.Tickets:
+                self._close_tickets()
+                self._tickets = TicketCounter(self.link.handles.popleft())
+            else:
+                self.link.send(links.BreakOff(message.number))
+                if (request := self.requests.get(message.number)) is not None:
+                    _cancel(request)
+
+    def _close_tickets(self) -> None:
+        if self._tickets is not None:
+            self._tickets.close()
+
+    def _resume(self, more: links.SendMore) -> None:
+        handle = self.link.handles.popleft() if more.has_socket else None
+        if (request := self.requests.get(more.number)) is not None:
+            request.channel.resume(handle, more.may_write)
+        elif handle is not None:
+            os.close(handle)
+
+    def _serve(self, passed: links.Pass) -> None:
+        site = self._sites[passed.site]
+        handle = self.link.handles.popleft() if passed.has_socket else None
+        if handle is not None and not (self._tickets and self._tickets.take()):
+            os.close(handle)  # The sender has taken the change back.
+            return
+        channel: Any = PassedChannel(passed, site, self, handle)
+        if site.closing:
+            self.link.send(links.PassBack(passed.number))
+            channel.end()
+            return
+        request = self.requests[passed.number] = Request(channel, passed.head)
+        request.body = BufferedBody(passed.body)
+        site.router.serve(request)
+        if request.finished:
+            self.link.hurry()
+
+    def _lost(self) -> None:
+        self._close_tickets()
+        for request in list(self.requests.values()):
+            _cancel(request)
+
+
+def _cancel(request: Request) -> None:
+    channel = request.channel
+    request.connectionLost(Failure(ConnectionLost()))
+    channel.end()
+
+
+@implementer(IReadDescriptor)
+class RequestReceiver:
+    """The socket on which the other processes of this host pass requests for `sites`."""
+
+    def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
+        self._sites, self._reactor = sites, reactor
+        self._origins: list[Origin] = []
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.setblocking(False)
+        self._socket.bind(address)
+        self._socket.listen(PROCESSES_MAX)
+        reactor.addReader(self)
+
+    @property
+    def is_busy(self) -> bool:
+        """True while a passed request is in progress."""
+        return any(origin.requests for origin in self._origins)
+
+    def doRead(self) -> None:
+        with suppress(OSError):
+            connected, _ = self._socket.accept()
+            if links.is_own_user(connected):
+                self._origins = [origin for origin in self._origins if origin.link.fileno() >= 0]
+                self._origins.append(Origin(connected, self._sites))
+            else:
+                connected.close()
+
+    def connectionLost(self, reason: Failure | None = None) -> None:
+        self._reactor.removeReader(self)
+        self._socket.close()
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def logPrefix(self) -> str:
+        return "link"

@@ -1,0 +1,335 @@
+"""The side of the process that has the client's connection."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import NotReady
+from dynamo.features.multicore.forwarding import connection as links
+from dynamo.features.multicore.forwarding.owners import OwnerFinder
+from dynamo.features.multicore.forwarding.tickets import TicketCounter
+from dynamo.http.request import Request
+from dynamo.http.request_body import BufferedBody
+from dynamo.http.request_head import SAFE_METHODS
+from dynamo.http.site import Site
+from dynamo.kernel.hosts import index_of
+from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.runtime.memory_budget import MemoryBudget
+
+LATE_S = 0.5
+"""Seconds without an answer after which a process may hang, and gets no further requests."""
+
+RETURN_S = 10.0
+"""Seconds after the end of a process in which requests wait for the next one, if no other owner of
+their file is up. On a host without others, listings and changes of buckets wait too."""
+
+LOOK_S = 0.1
+"""Seconds between two tries to reach a process that is down."""
+
+STANDS_STILL = (
+    "The process of this node that has taken the request stands still. The change may still take "
+    "effect. Try again."
+)
+
+
+@attrs.define(eq=False)
+class Passed:
+    """A request that another process serves."""
+
+    request: Request
+    number: int
+    at: float
+
+    again: Callable[[Request], None]
+    """Finds another way for the request."""
+
+    serve_here: Callable[[Request], None]
+
+    has_given_socket: bool = attrs.field(default=False, kw_only=True)
+
+    ticket: int = attrs.field(default=0, kw_only=True)
+    """The number of its ticket, or 0 if it may be served elsewhere, as a read may."""
+
+
+class Sibling:
+    """Another process of this host, whose socket has the name `address`.
+
+    `is_there()` returns False while gossip holds the process dead.
+    """
+
+    def __init__(
+        self, address: str, reactor: Any, budget: MemoryBudget, is_there: Callable[[], bool]
+    ) -> None:
+        self._is_there = is_there
+        self._address, self._reactor, self._budget = address, reactor, budget
+        self._link: links.SiblingLink | None = None
+        self._passed: dict[int, Passed] = {}
+        self._numbers = 0
+        self._tickets: TicketCounter | None = None
+        self._last_ticket = 0
+        self._is_watched = self._is_late = False
+        self._next_try = 0.0
+        self.down_since: float | None = None
+        """Time since which the process has been found to be down, None if it is up."""
+
+    def is_free(self) -> bool:
+        """Return True if the process can take a request now. Connect to it if necessary."""
+        if self._link is None:
+            self.connect()
+        if self._link is None or self.down_since is not None or self._link.is_blocked:
+            return False
+        return not self._is_late and len(self._passed) < links.PASSED_MAX
+
+    def connect(self) -> None:
+        """Connect unless there is a link, or the last try was just now. This sets `down_since`."""
+        now = self._reactor.seconds()
+        if self._link is not None or now < self._next_try:
+            return
+        self._next_try, made = now + LOOK_S, None
+        try:
+            made = socket.socket(socket.AF_UNIX)
+            made.setblocking(False)
+            made.connect(self._address)
+            if links.is_own_user(made):
+                self._link = links.SiblingLink(
+                    made, self._reactor, self._budget, self._receive, self._lost
+                )
+                self.down_since = None
+                return
+        except OSError:
+            pass
+        if made is not None:
+            made.close()
+        self._note_down()
+
+    def _note_down(self) -> None:
+        if self.down_since is None:
+            self.down_since = self._reactor.seconds()
+
+    def send(self, request: Request, site: int, *ways: Callable[[Request], None]) -> None:
+        """Pass a request with its whole body. `ways` are `Passed.again` and `Passed.serve_here`."""
+        assert self._link is not None
+        assert isinstance(request.body, BufferedBody)
+        channel, client = request.channel, request.channel.getPeer()
+        number = self._numbers = self._numbers + 1
+        now = self._reactor.seconds()
+        handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
+        if handle is not None and self._tickets is None:
+            self._open_tickets(self._link)
+        message = links.Pass(
+            number,
+            site,
+            request.head,
+            request.body.data,
+            (client.host, client.port),
+            channel.isSecure(),
+            channel.stays_open(),
+            channel.silent_at,
+            handle is not None,
+        )
+        self._link.send(message, handle)
+        passed = self._passed[number] = Passed(request, number, now, *ways)
+        if handle is not None and self._tickets is not None:
+            self._tickets.add()
+            self._last_ticket += 1
+            passed.ticket, passed.has_given_socket = self._last_ticket, True
+        request.running = Deferred(partial(self._withdraw, number))
+        if not self._is_watched:
+            self._is_watched = True
+            self._reactor.callLater(LATE_S, self._look)
+
+    def _open_tickets(self, link: links.SiblingLink) -> None:
+        tickets = TicketCounter()
+        try:
+            link.send(links.Tickets(0), tickets.handle)
+        except OSError:
+            tickets.close()
+            raise
+        self._tickets = tickets
+
+    def _take_back_changes(self) -> list[Passed]:
+        """Return the changes that the process has not begun. Now it never will."""
+        tickets, self._tickets = self._tickets, None
+        if tickets is None:
+            return []
+        begun = self._last_ticket - tickets.take_all()
+        tickets.close()
+        taken = [passed for passed in self._passed.values() if passed.ticket > begun]
+        for passed in taken:
+            passed.ticket = 0
+        return taken
+
+    def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
+        if running is not None:
+            running.callback(None)  # Otherwise it would fail, and Twisted would log that.
+        if self._passed.pop(number, None) is not None and self._link is not None:
+            self._link.send(links.Withdraw(number))
+
+    def _receive(self, messages: list[links.LinkMessage]) -> None:
+        self._is_late = False
+        for message in messages:
+            passed = self._passed.get(message.number)
+            if passed is None:
+                continue
+            if type(message) is links.AnswerPiece:
+                self._answer(passed, message)
+                continue
+            del self._passed[passed.number]
+            passed.request.running = None
+            if isinstance(message, links.PassBack):
+                self._note_down()
+                passed.again(passed.request)
+            else:
+                passed.request.abort()
+
+    def _answer(self, passed: Passed, piece: links.AnswerPiece) -> None:
+        request, channel = passed.request, passed.request.channel
+        request.startedWriting = 1
+        if piece.key_id:
+            request.site.connections.assign(channel, piece.key_id)
+        if piece.data:
+            channel.send(piece.data)
+        if piece.is_last:
+            self._passed.pop(passed.number, None)
+            request.running, channel.is_reported = None, True
+            request.finish()
+        elif channel.blocked:
+            # It is cancelled if the client leaves.
+            channel.when_writable().addCallbacks(lambda _: self._ask_more(passed), lambda _: None)
+        else:
+            self._ask_more(passed)
+
+    def _ask_more(self, passed: Passed) -> None:
+        link, request = self._link, passed.request
+        if link is None or passed.number not in self._passed:
+            return
+        may_write = request.channel.takes_direct_writes()
+        if may_write and not (passed.has_given_socket or link.is_blocked):
+            with suppress(OSError):  # This process has no descriptor left.
+                handle = request.channel.find_socket().fileno()
+                link.send(links.SendMore(passed.number, may_write, has_socket=True), handle)
+                passed.has_given_socket = True
+                return
+        link.send(links.SendMore(passed.number, may_write))
+
+    def _look(self) -> None:
+        """Take back the requests that are late, except for changes that have been begun.
+
+        If the process counts as dead, the client of such a change gets an error.
+        """
+        waiting = [each for each in self._passed.values() if not each.request.startedWriting]
+        late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
+        self._is_late, self._is_watched = self._is_late or bool(late), bool(waiting)
+        if waiting:
+            self._reactor.callLater(LATE_S, self._look)
+        if any(passed.ticket for passed in late):
+            late = list(dict.fromkeys((*late, *self._take_back_changes())))
+        for passed in late:
+            if not passed.ticket:
+                self._withdraw(passed.number)
+                passed.request.running = None
+                passed.serve_here(passed.request)
+            elif not self._is_there():
+                self._withdraw(passed.number)
+                # If the process wakes, it finds the connection closed, and drops the change.
+                passed.request.running, passed.request.channel.persistent = None, False
+                passed.request.answer_error(NotReady(STANDS_STILL))
+
+    def _lost(self) -> None:
+        """Repeat the requests, but break the connection of a change that may have been made."""
+        self._take_back_changes()
+        self._link, self._is_late, self._next_try = None, False, self._reactor.seconds() + LOOK_S
+        self._note_down()
+        lost, self._passed = self._passed, {}
+        for passed in lost.values():
+            request = passed.request
+            request.running = None
+            if not (passed.ticket or request.startedWriting):
+                passed.again(request)
+            else:
+                request.abort()
+
+
+class RequestSender:
+    """Stands before the routers of `sites`. `s3` is the site that speaks S3, if there is one."""
+
+    def __init__(
+        self, sites: Sequence[Site], s3: Site | None, finder: OwnerFinder, token: str, reactor: Any
+    ) -> None:
+        self._sites, self._s3, self._finder = sites, s3, finder
+        self._token, self._reactor = token, reactor
+        self._siblings: dict[str, Sibling] = {}
+        self.failing: Container[str] = ()
+        """The processes whose disks have faults. They get no requests."""
+        self.keeps_clients = True
+        """False if each connection ends with its next answer, and so moves to another process."""
+
+    def serve(self, request: Request) -> None:
+        """Pass a request to the owner of its file, let it wait for the owner, or serve it here."""
+        site, view = request.site, self._finder.view
+        if not self.keeps_clients:
+            request.channel.persistent = False
+        is_s3 = site is self._s3
+        found = self._finder.find(request.head, is_s3)
+        needed: Sequence[str] = ()
+        if request.channel.guest or site.budget.is_full:
+            pass  # The router turns it away.
+        elif found is None:
+            if self._finder.needs_all(request.head, is_s3):
+                needed = [member.name for member in view.ring.members if member.name != view.name]
+        elif found[0] != view.name:
+            owner, owners = found
+            if owner not in self.failing and self._pass(request, self._sibling(owner)):
+                return
+            if not any(view.is_healthy(name) for name in owners if name != owner):
+                needed = (owner,)
+        if needed and not site.closing and any(self._may_return(name, request) for name in needed):
+            self._reactor.callLater(LOOK_S, self._serve_later, request)
+        else:
+            site.router.serve(request)
+
+    def _sibling(self, name: str) -> Sibling:
+        sibling = self._siblings.get(name)
+        if sibling is None:
+            address = links.link_address(self._token, index_of(name))
+            sibling = self._siblings[name] = Sibling(
+                address,
+                self._reactor,
+                self._sites[0].budget,
+                partial(is_there, self._finder.view, name),
+            )
+        return sibling
+
+    def _pass(self, request: Request, sibling: Sibling) -> bool:
+        """Pass a request to another process. Return False if that is not possible."""
+        # A large body goes to the owners in chunks anyway. A copy sends bytes while it lasts.
+        if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:
+            return False
+        if not sibling.is_free():
+            return False
+        try:
+            site = request.site
+            sibling.send(request, self._sites.index(site), self.serve, site.router.serve)
+        except OSError:
+            return False  # This process has no descriptor left.
+        return True
+
+    def _may_return(self, name: str, request: Request) -> bool:
+        """Return True if a process is down, and not yet for so long that nobody waits for it."""
+        sibling = self._sibling(name)
+        sibling.connect()
+        if sibling.down_since is None and self._finder.view.is_healthy(name):
+            return False
+        since = request.started if sibling.down_since is None else sibling.down_since
+        return bool(self._reactor.seconds() < since + RETURN_S)
+
+    def _serve_later(self, request: Request) -> None:
+        if not request.finished and request.channel is not None:
+            self.serve(request)

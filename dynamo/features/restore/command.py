@@ -1,0 +1,175 @@
+"""The verb `dynamo restore`."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import attrs
+import click
+
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.node_client import quoted
+from dynamo.client.paths import STORED_PATH, StoredPath, read_path
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import Bar
+from dynamo.text.phrases import moment, printable, spoken_count
+from dynamo.text.timestamps import read_moment
+
+NAMED_MAX = 20
+"""Files that are named with the same remark, or as not kept."""
+
+_DOES = {"restored": "restore", "deleted": "delete "}
+_RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)")
+_GAPS = ("not_kept", "maybe_not_kept")
+
+
+@click.command()
+@click.argument("path", type=STORED_PATH, metavar="BUCKET/PATH")
+@click.option("--version", metavar="ID", help="The version of a file, from `dynamo versions`.")
+@click.option(
+    "--as-of",
+    metavar="TIME",
+    help="Make the files as they were then: 14:30, '2026-12-24 18:00', or 2h for two hours ago.",
+)
+@click.option(
+    "--delete-newer",
+    is_flag=True,
+    help="With --as-of: delete files that are known not to have existed then.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
+@with_cluster
+def command(
+    session: Session, path: str, version: str | None, as_of: str | None, **flags: bool
+) -> None:
+    """Bring back deleted files, or files as they were.
+
+    A PATH that ends in / is a folder with all that is below it. Without an option, what is deleted
+    comes back, and other files stay as they are. A restore adds versions and destroys none.
+    """
+    place, now = read_path(path), session.timing.wall()
+    if version is not None and (as_of is not None or place.is_folder):
+        raise Failure("--version is for one file, and does not go with --as-of.", WRONG_USE)
+    if flags["delete_newer"] and as_of is None:
+        raise Failure("--delete-newer needs --as-of.", WRONG_USE)
+    body: dict[str, Any] = {"prefix" if place.is_folder else "key": place.key, **flags}
+    body |= {"version": version, "as_of": None if as_of is None else read_time(as_of, now)}
+    report = _Report(place, body, now, is_quiet=session.as_json)
+    with Bar(session.timing, hidden=flags["dry_run"]) as bar:
+        for part in _restore(session, place, body):
+            report.add(part)
+            bar.show(str(place), done=report.outcomes.total())
+    if not report.outcomes:
+        raise Failure(f"There is no file in {place}, and no old version is kept.", NOT_THERE)
+    click.echo("\n".join(report.sum_up()), err=True)
+    if failed := report.outcomes["failed"]:
+        advice = " It does no harm to run the command again." * bool(report.errors)
+        raise Failure(f"Left as it is now: {spoken_count(failed, 'file')}.{advice}")
+
+
+def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the answer for each part."""
+    client, path = session.client(), f"/v1/buckets/{quoted(place.bucket)}/restore"
+    while True:
+        answer = client.ask("POST", path, body=body, accept=(400, 404))
+        if b'"no_such_file"' in answer.body and answer.status == 404:
+            advice = "To restore a folder, end its name with a slash."
+            raise Failure(f"There is no {place}, and no old version is kept. {advice}", NOT_THERE)
+        if answer.status >= 400:
+            raise _in_local_time(client.failure(answer), session.timing.wall())
+        session.print_or_say(answer, "")
+        told = answer.json()
+        yield told
+        if told["next"] is None:
+            return
+        body = {**body, "start_after": told["next"]}
+
+
+def _in_local_time(failure: Failure, now: float) -> Failure:
+    """Return the refusal of a node with its times as the user writes them."""
+    text = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
+    return Failure(text, failure.exit_code, failure.code, document=failure.document)
+
+
+@attrs.define
+class _Report:
+    """Tells what has become of single files, and of all."""
+
+    place: StoredPath
+    body: dict[str, Any]
+    now: float
+    is_quiet: bool
+    outcomes: Counter[str] = attrs.field(factory=Counter)
+    errors: int = 0
+    """Files that have failed although their versions are kept."""
+
+    _gone: int = 0
+    """Deleted files of which nothing is kept."""
+
+    _said: Counter[str] = attrs.field(factory=Counter)
+    """The files with each remark or gap."""
+
+    _last: dict[str, Any] = attrs.field(factory=dict)
+
+    def add(self, part: dict[str, Any]) -> None:
+        """Print what there is to say of the files in an answer."""
+        self._last = part
+        for file in part["files"]:
+            outcome, name = file["outcome"], StoredPath(self.place.bucket, file["key"])
+            self.outcomes[outcome] += 1
+            if self.body["dry_run"] and not self.is_quiet and outcome in _DOES:
+                click.echo(f"{_DOES[outcome]} {name}")
+            if outcome == "failed" and file["code"] not in _GAPS:
+                self.errors += 1
+                click.echo(f"{name}: {printable(file['detail'])}", err=True)
+            self._gone += outcome == "unchanged" and "code" in file
+            is_gap = outcome == "failed" and file["code"] in _GAPS
+            for remark in [file] if is_gap else file.get("remarks", ()):
+                self._said[remark["code"]] += 1
+                if self._said[remark["code"]] <= NAMED_MAX and not self.is_quiet:
+                    click.echo(f"{name}: {printable(remark['detail'])}", err=True)
+
+    def sum_up(self) -> Iterator[str]:
+        """Yield the lines for the end."""
+        outcomes, last = self.outcomes, self._last
+        if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._said.values()):
+            yield f"There are {unnamed:,} more lines like these. --dry-run --json has all."
+        done = [
+            f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
+            f"{spoken_count(outcomes[outcome], 'file')}."
+            for outcome, does in _DOES.items()
+            if outcomes[outcome]
+        ]
+        if done or not outcomes["failed"]:
+            then = moment(self.body["as_of"], self.now, with_seconds=True)
+            as_of = [f"The moment is {then}."] if self.body["as_of"] else []
+            yield " ".join([*(done or [self._explain_nothing()]), *as_of])
+        if outcomes["newer"]:
+            yield f"Kept: {spoken_count(outcomes['newer'], 'file')} that did not exist then."
+        if self._gone:
+            yield f"No version is kept any more of {spoken_count(self._gone, 'deleted file')}."
+        if last.get("whole_since"):
+            since = moment(last["whole_since"], self.now, with_seconds=True)
+            yield f"Files that were deleted before {since} may be gone without a trace."
+        if done and last.get("kept_days") and (self.body["as_of"] or self.body["version"]):
+            yield f"What a restore replaces is kept for {spoken_count(last['kept_days'], 'day')}."
+
+    def _explain_nothing(self) -> str:
+        if self.body["as_of"] is not None:
+            return "Nothing to restore: no file that is kept from then has changed since."
+        if self.place.is_folder:
+            return "Nothing to restore: no deleted file is kept. --as-of undoes changes."
+        return "The file is not deleted. Choose an old version with --version or --as-of."
+
+
+def read_time(text: str, now: float) -> str:
+    """Return a time that a user has written as RFC 3339. One without a zone is local."""
+    try:
+        first_ms, last_ms = read_moment(text, now, is_local=True)
+        then = datetime.fromtimestamp(first_ms / 1000, UTC)
+    except (ValueError, OverflowError) as error:
+        raise Failure(f"--as-of {text[:60]!r} {error}.", WRONG_USE) from None
+    return then.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")

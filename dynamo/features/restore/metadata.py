@@ -1,0 +1,113 @@
+"""The tags, locks and rights that a restored version gets, and remarks on what it does not get."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.features.access.permissions import RequestAccess, StoredRights, stored_rights
+from dynamo.features.access.rules.acl import decode_acl, encode_acl, private_acl
+from dynamo.features.access.rules.bucket_rules import ACL, rules_of
+from dynamo.features.object_lock.rules import default_retention, retention_of
+from dynamo.features.tags.rules import TAGS
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.record import Version
+
+RemarkCode = Literal[
+    "maybe_older",
+    "same_second",
+    "changed_since",
+    "no_lock",
+    "no_acl",
+    "no_parts",
+    "expires",
+    "unchecked",
+]
+
+
+class Remark(msgspec.Struct, frozen=True):
+    """A way in which a file is not, or may not be, as it was."""
+
+    code: RemarkCode
+    detail: str
+
+
+@attrs.define(eq=False)
+class RestoredNotes:
+    """Chooses the notes for the new version of the file `key`, which restores the `old` one.
+
+    A client needs the rights with which it could read and set them through S3.
+    """
+
+    access: RequestAccess
+    bucket: Bucket
+    key: str
+    old: Version
+    notes: dict[str, str] = attrs.field(factory=dict)
+    remarks: list[Remark] = attrs.field(factory=list)
+
+    def choose(self, now_ms: int) -> None:
+        """Fill `notes` and `remarks`. Raises `AccessDenied` if the tags cannot be kept."""
+        self._keep_tags()
+        self._keep_locks(now_ms)
+        self._keep_acl()
+
+    def _keep_tags(self) -> None:
+        """A policy may protect a file by its tags, so it does not come back without them."""
+        if tags := text_of(self.old.notes, TAGS):
+            file = self.bucket.name, self.key
+            self.access.require("GetObjectTagging", *file, stored_rights(self.old))
+            self.access.require("PutObjectTagging", *file, self._new_rights())
+            self.notes[TAGS] = tags
+
+    def _keep_locks(self, now_ms: int) -> None:
+        retention, default = retention_of(self.old), default_retention(self.bucket.properties)
+        if default is not None:
+            self.notes[RETENTION] = default.begin(now_ms).encode()
+        is_running = retention is not None and retention.until_ms > now_ms
+        if is_running or default is None:
+            self._keep_lock(RETENTION, "Retention", is_running)
+        self._keep_lock(LEGAL_HOLD, "LegalHold", text_of(self.old.notes, LEGAL_HOLD) == "ON")
+
+    def _keep_lock(self, name: str, action: str, protects: bool) -> None:
+        if not (text := text_of(self.old.notes, name)):
+            return
+        if self._can_copy(action):
+            self.notes[name] = text
+        elif protects:
+            what = name.replace("-", " ")
+            why = f"The {what} stays only on the old version, because this key may not set one."
+            self.remarks.append(Remark("no_lock", why))
+
+    def _keep_acl(self) -> None:
+        rules, text = rules_of(self.bucket), text_of(self.old.notes, ACL)
+        if not rules.has_acls:
+            return
+        owner = self.access.owner_of_upload(self.bucket.name, self.key)
+        if owner and owner != self.bucket.properties.owner:
+            self.notes[ACL] = encode_acl(private_acl(owner))
+        if not text or text == self.notes.get(ACL):
+            return
+        if decode_acl(text).is_public and rules.block.block_public_acls:
+            why = "the bucket's public access block refuses public ACLs"
+        elif self.access.is_allowed(
+            "PutObjectAcl", self.bucket.name, self.key, stored_rights(self.old)
+        ):
+            self.notes[ACL] = text
+            return
+        else:
+            why = "this key may not change ACLs"
+        self.remarks.append(Remark("no_acl", f"The file is private now, because {why}."))
+
+    def _can_copy(self, what: str) -> bool:
+        is_allowed, file = self.access.is_allowed, (self.bucket.name, self.key)
+        can_read = is_allowed(f"GetObject{what}", *file, stored_rights(self.old))
+        return can_read and is_allowed(f"PutObject{what}", *file, self._new_rights())
+
+    def _new_rights(self) -> StoredRights:
+        is_own = self.access.owner_of_upload(self.bucket.name, self.key) is not None
+        return StoredRights(None, {}, is_own)

@@ -1,0 +1,95 @@
+"""The verb `dynamo connect`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_list import node_url, short
+from dynamo.client.session import Session, with_cluster
+from dynamo.features.s3.commands.client_settings import (
+    CA_VARIABLES,
+    KEY_ID,
+    S3_CLIENTS,
+    SECRET,
+    settings_for,
+)
+
+TRUST = """\
+If the client does not trust the nodes' certificates, start it with this variable. Write the whole
+path of the file that you gave to `dynamo login --ca`. Set it for no other program: some stop then.
+    {variable}=/PATH/ca.pem"""
+
+
+@click.command()
+@click.argument("client", type=click.Choice(list(S3_CLIENTS)), metavar="CLIENT")
+@click.option("--s3", metavar="URL", help="Address of the S3 API. No node is asked then.")
+@with_cluster
+def command(session: Session, client: str, s3: str | None) -> None:
+    """Print the settings with which an S3 client uses this cluster.
+
+    CLIENT is aws, aws-js, boto3, curl, deltalake, django, mc, minio, minio-js, obstore, pyarrow,
+    rclone, restic, s3cmd or s3fs. The settings contain your access key if you have logged in with
+    it, or if DYNAMO_KEY has it, as ID.SECRET.
+    """
+    if s3 is not None:
+        url = node_url(s3 if "://" in s3 else f"http://{s3}")
+    else:
+        answer, address = _find_s3(session.client())
+        if session.as_json:
+            session.print_answer(answer)
+            return
+        scheme = session.nodes.current.partition("://")[0]
+        url = f"{scheme}://{address}"
+    key_id, _, secret = session.login.key.partition(".")
+    key_id = key_id.replace("%2E", ".")
+    settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET)
+    click.echo(settings, nl=False)
+    if "BUCKET" in settings:
+        click.echo("Put the name of your bucket in the place of BUCKET.", err=True)
+    if session.login.ca and url.startswith("https:"):
+        click.echo(TRUST.format(variable=CA_VARIABLES[client]), err=True)
+    if not secret:
+        click.echo(
+            f"Put your access key in the place of {KEY_ID} and {SECRET}. If the cluster has none, "
+            "leave them as they are.",
+            err=True,
+        )
+
+
+def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
+    """Return the S3 address of a node, and the answer that has it."""
+    try:
+        answer = client.cluster()
+        return answer, _s3_address(answer.json())
+    except Failure as failure:
+        if failure.exit_code != NOT_ALLOWED:
+            raise
+        # With an access key, the node that was asked still tells its own address.
+        answer = client.ask("GET", "/v1/access")
+        found = answer.json()
+        if found["client"] == "nobody":
+            raise
+    if not found["s3"]:
+        raise Failure(f"{short(client.nodes.current)} does not serve S3. Name another with --node.")
+    return answer, str(found["s3"])
+
+
+def _s3_address(cluster: Mapping[str, Any]) -> str:
+    """Return the S3 address of the node that was asked, or of another member that is up."""
+    serving = [
+        member
+        for member in cluster["members"]
+        if member.get("s3") and member["liveness"] in ("alive", "suspect")
+    ]
+    if not serving:
+        raise Failure(
+            "No node serves S3. Add `s3: 127.0.0.1:9001` or another address to the section "
+            "`listen` of their configurations, and restart them."
+        )
+    own = [member for member in serving if member["name"] == cluster["node"]]
+    return str((own or serving)[0]["s3"])

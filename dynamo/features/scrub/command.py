@@ -1,0 +1,217 @@
+"""The subcommand `dynamo scrub`."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+from threading import Lock
+from typing import Any
+
+import click
+
+from dynamo.client.completion import complete_member
+from dynamo.client.failure import BAD, NOT_ALLOWED, NOT_THERE, WARN, WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import BUCKET_NAME
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import Bar
+from dynamo.client.threads import work_on
+from dynamo.text.phrases import names, printable, size, spoken_count
+
+Json = Mapping[str, Any]
+
+MEMBERS_AT_ONCE = 16
+IDS_AT_ONCE = 32
+POLL_S = 1.0
+REPAIR_S = 20.0
+"""The command stops waiting for repairs if none has ended for so many seconds."""
+
+NEWS_S = 10.0
+"""Without a terminal, the seconds between two lines of progress."""
+
+_ADVICE = {
+    "lost": "Lost files: run `dynamo disk salvage` on a disk that was given up, restore them with "
+    "`dynamo backup restore`, upload them again, or delete them.",
+    "unavailable": "Unavailable files may be intact. Start the nodes that are down, fix the read "
+    "errors, and scrub again.",
+    "degraded": "Degraded files can be read, and their repair continues. `dynamo doctor` shows "
+    "what delays it.",
+}
+
+
+@click.command()
+@click.argument("name", metavar="[NODE]", required=False, shell_complete=complete_member)
+@click.option(
+    "--bucket", type=BUCKET_NAME, metavar="BUCKET", help="Verify only the files of this bucket."
+)
+@with_cluster
+def command(session: Session, name: str | None, bucket: str | None) -> None:
+    """Verify all stored data now, repair it, and list damaged files.
+
+    Every disk of the cluster, or of NODE, is read at full speed until the command ends.
+
+    The exit status is 0 if all was verified and intact. It is 10 if damage was found, even if it is
+    repaired now, or if a node could not be verified. It is 11 if a file cannot be read.
+    """
+    client = session.client()
+    members = _list_members(client, name)
+    with Bar(session.timing) as bar:
+        scrub = _Scrub(session, bar, bucket, len(members))
+        threads = min(len(members), MEMBERS_AT_ONCE)
+        work_on(members, lambda: partial(scrub.verify, session.client()), threads)
+        scrub.await_repairs(client)
+    result = scrub.result()
+    if name is None and bucket is None:
+        result["redundancy"] = client.ask("GET", "/v1/redundancy").json()
+    if session.as_json:
+        click.echo(json.dumps(result, ensure_ascii=False))
+    else:
+        _print_result(result)
+    click.get_current_context().exit(_exit_status(result))
+
+
+def _list_members(client: NodeClient, name: str | None) -> list[str]:
+    """Return the processes of a node, or of all, except those that have left the ring."""
+    nodes = client.cluster().json()["members"]
+    members = [
+        process["name"]
+        for node in nodes
+        for process in node.get("processes") or (node,)
+        if name in (None, node["name"], process["name"])
+        and (process["liveness"] in ("alive", "suspect") or process.get("partitions"))
+    ]
+    if not members:
+        raise Failure(
+            f"There is no node {printable(name or '')}. The members are "
+            f"{names([node['name'] for node in nodes])}. For a bucket, use --bucket.",
+            NOT_THERE,
+        )
+    return members
+
+
+class _Scrub:
+    """The progress and the findings of one run. Several threads call `verify`."""
+
+    def __init__(self, session: Session, bar: Bar, bucket: str | None, members: int) -> None:
+        self._timing, self._bar, self._members = session.timing, bar, members
+        self._scope = {} if bucket is None else {"bucket": bucket}
+        self._lock, self._told_at = Lock(), session.timing.now()
+        self._rows = self._bytes = self._finished = 0
+        self._files: dict[str, dict[str, Any]] = {}
+        self._tables = Counter[tuple[str, str]]()
+        self._unverified: dict[str, str] = {}
+
+    def verify(self, client: NodeClient, member: str) -> None:
+        """Scrub one member to its end."""
+        cursor: str | None = ""
+        try:
+            while cursor is not None:
+                query = {"member": member, "cursor": cursor, **self._scope}
+                found = client.ask("GET", "/v1/scrub", query).json()
+                with self._lock:
+                    self._add(member, found)
+                cursor = found["cursor"]
+        except Failure as failure:
+            if failure.code == "no_such_route":
+                raise Failure("This node cannot scrub on request. Upgrade it first.") from None
+            if failure.exit_code in (NOT_ALLOWED, WRONG_USE) or failure.code == "no_such_bucket":
+                raise
+            self._unverified[member] = failure.message
+
+    def _add(self, member: str, found: Json) -> None:
+        self._rows += found["rows"]
+        self._bytes += found["bytes"]
+        self._finished += found["cursor"] is None
+        self._tables.update({(member, table): count for table, count in found["tables"].items()})
+        if found["refilling"]:
+            self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
+        for file in found["files"]:
+            file_id, fault = file.pop("id"), file.pop("fault")
+            known = self._files.setdefault(file_id, {**file, "state": "degraded", "faults": {}})
+            known["faults"][member] = fault
+        self._show(
+            f"Verified {size(self._bytes)} and {spoken_count(self._rows, 'row')}; "
+            f"{self._finished} of {spoken_count(self._members, 'disk')} done; "
+            f"{spoken_count(len(self._files), 'damaged file')}."
+        )
+
+    def _show(self, text: str) -> None:
+        self._bar.show(text)
+        if not self._bar.visible and self._timing.now() >= self._told_at + NEWS_S:
+            self._told_at = self._timing.now()
+            click.echo(text, err=True)
+
+    def await_repairs(self, client: NodeClient) -> None:
+        """Update the state of each damaged file, for as long as repairs make progress."""
+        pending, until = list(self._files), self._timing.now() + REPAIR_S
+        while pending:
+            self._show(f"Repairing {spoken_count(len(pending), 'file')}.")
+            self._timing.sleep(POLL_S)
+            for at in range(0, len(pending), IDS_AT_ONCE):
+                self._update_states(client, pending[at : at + IDS_AT_ONCE])
+            left = [each for each in pending if self._files[each]["state"] == "degraded"]
+            if len(left) < len(pending):
+                until = self._timing.now() + REPAIR_S
+            pending = left if self._timing.now() < until else []
+
+    def _update_states(self, client: NodeClient, ids: Sequence[str]) -> None:
+        states = client.ask("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
+        for file_id, state in zip(ids, states, strict=True):
+            self._files[file_id]["state"] = "repaired" if state == "healthy" else state
+
+    def result(self) -> dict[str, Any]:
+        tables = sorted(self._tables.items())
+        return {
+            "rows": self._rows,
+            "bytes": self._bytes,
+            "files": sorted(self._files.values(), key=lambda file: (file["bucket"], file["key"])),
+            "tables": [{"member": m, "table": t, "corrupt_rows": n} for (m, t), n in tables],
+            "unverified": dict(sorted(self._unverified.items())),
+        }
+
+
+def _exit_status(result: Json) -> int:
+    redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
+    if {"lost", "unavailable"} & {each["state"] for each in (*result["files"], redundancy)}:
+        return BAD
+    is_clean = not (result["files"] or result["tables"] or result["unverified"])
+    return 0 if is_clean and redundancy["settled"] else WARN
+
+
+def _print_result(result: Json) -> None:
+    for file in result["files"]:
+        click.echo(printable(_describe_file(file)))
+    for each in result["tables"]:
+        click.echo(
+            printable(
+                f"{each['member']} has {spoken_count(each['corrupt_rows'], 'corrupt row')} in "
+                f"table {each['table']}. If the next scrub reports this again, replace that disk."
+            )
+        )
+    for member, why in result["unverified"].items():
+        click.echo(printable(f"{member} was not fully verified. {why}"))
+    states = Counter(file["state"] for file in result["files"])
+    counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
+    click.echo(
+        f"Verified {size(result['bytes'])} and {spoken_count(result['rows'], 'row')}. "
+        f"Damaged files: {counts or 'none'}."
+    )
+    if redundancy := result.get("redundancy"):
+        click.echo(
+            printable(" ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]]))
+        )
+    for state, advice in _ADVICE.items():
+        if state in states:
+            click.echo(advice)
+
+
+def _describe_file(file: Json) -> str:
+    name = f"{file['bucket']}/{file['key']}"
+    if file["version_id"]:
+        name += f" (version {file['version_id']})"
+    elif file["is_internal"]:
+        name += " (multipart upload or metadata)"
+    faults = " ".join(f"{member}: {fault}" for member, fault in sorted(file["faults"].items()))
+    return f"{file['state']:11}  {name}  {faults}"

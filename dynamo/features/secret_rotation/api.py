@@ -1,0 +1,101 @@
+"""The API that changes the cluster's secret. No answer has the secret: only nodes know it."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import attrs
+import msgspec
+
+from dynamo.config.client_certificates import client_authorities
+from dynamo.errors import Refused
+from dynamo.features.secret_rotation.rules import DROP
+from dynamo.features.secret_rotation.service import SecretChanges
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.route_description import describe
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.hosts import host_of
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+_NOT_CHANGED = Refused("secret_not_changed", "The secret cannot be changed now.")
+
+
+class _SecretRotation(msgspec.Struct, forbid_unknown_fields=True):
+    without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
+    """Nodes that are down and must not get the new secret. To return, they need it by hand."""
+
+
+class _SecretState(msgspec.Struct):
+    """The latest change of the cluster's secret."""
+
+    step: int
+    """0: there was none. 1: nodes learn the new secret. 2: they use it. 3: they refuse the old."""
+
+    waits_for: dict[str, str]
+    """The nodes that are not known to have taken this step, each with a sentence or ""."""
+
+    without: tuple[str, ...]
+
+    configured: list[str]
+    """The nodes that have a secret in their settings, which no change reaches."""
+
+    next_ca: str | None
+    """The authority for clients that belongs to the present secret, in PEM, while nodes still show
+    certificates of an earlier one."""
+
+    is_withheld: bool = False
+    """True if the new secret is withheld from the nodes in `without`. Release 0.4 cannot do so."""
+
+
+@attrs.define(eq=False)
+class SecretApi:
+    """The routes below `/v1/secret`."""
+
+    changes: SecretChanges
+    cluster: str
+
+    app = ApiRoutes()
+
+    @app.route("/v1/secret", methods=["GET"])
+    @describe("Cluster", answers={200: _SecretState})
+    async def get_secret_change(self, request: Request) -> Answer:
+        """Get the state of the latest change of the cluster's secret."""
+        read_query(request, NO_PARAMETERS)
+        return await self._describe()
+
+    @app.route("/v1/secret/rotate", methods=["POST"])
+    @describe("Cluster", body=_SecretRotation, answers={200: _SecretState}, errors=(_NOT_CHANGED,))
+    async def rotate_secret(self, request: Request) -> Answer:
+        """Begin to change the cluster's secret, unless a change is under way. Nodes finish it."""
+        await self.changes.begin((await read_json(request, _SecretRotation)).without)
+        return await self._describe()
+
+    @app.route("/v1/secret/ca", methods=["DELETE"])
+    @describe("Cluster", answers={200: _SecretState}, errors=(_NOT_CHANGED,))
+    async def drop_former_ca(self, request: Request) -> Answer:
+        """Give up the authority of a former secret. Clients must trust `next_ca` by now."""
+        read_query(request, NO_PARAMETERS)
+        await self.changes.drop_authority()
+        return await self._describe()
+
+    async def _describe(self) -> Answer:
+        change, own = self.changes.latest, self.changes.own
+        if change is None:
+            return json_answer(_SecretState(0, {}, (), [], None))
+        without = self.changes.excluded_from(change)
+        replies = await self.changes.ask_all(without)
+        waits_for = {
+            host_of(name): "It does not answer." if reply is None else reply.obstacle
+            for name, reply in replies.items()
+            if reply is None or not change.is_taken(reply.fingerprints)
+        }
+        configured = {host_of(name) for name, r in replies.items() if r and r.is_configured}
+        next_ca = None
+        if change.step == DROP and change.sealed_for_clients and own.certificate_secrets:
+            next_ca = client_authorities(own.present.secrets[:1], self.cluster).decode()
+        state = _SecretState(
+            change.step, waits_for, without, sorted(configured), next_ca, bool(change.recipients)
+        )
+        return json_answer(state)

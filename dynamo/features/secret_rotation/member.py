@@ -1,0 +1,75 @@
+"""The secrets of this member. They are on its disk before it uses them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from dynamo.config.client_certificates import client_authorities
+from dynamo.config.first_start import Preparation, store_member_authorities
+from dynamo.config.rotated_secrets import RotatedSecrets
+from dynamo.features.secret_rotation.messages import SecretsReply
+from dynamo.features.secret_rotation.rules import fingerprint
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.kernel.assembly.kernel import Kernel
+
+
+class OwnSecrets:
+    """The secrets that this member has now. The configuration has those of its start."""
+
+    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
+        self._kernel, self._preparation, self._sealing = kernel, preparation, sealing
+        self._cluster, stored = preparation.config.cluster, preparation.rotated
+        self.present = replace(stored, secrets=self._cluster.secrets)
+        self.certificate_secrets = preparation.certificate_secrets
+        """As `Preparation.certificate_secrets`."""
+        self.on_change: Callable[[], object] = lambda: None
+        """Called when clients need another certificate."""
+        self.fault = ""
+        """The reason why this member has not taken the present step, or ""."""
+        self._remember_former()
+
+    @property
+    def obstacle(self) -> str:
+        """A sentence that says why the settings allow no change of the secret, or ""."""
+        if not self._cluster.secrets:
+            return "It has no secret. `dynamo expand` gives the cluster one."
+        if self._cluster.accepts_open:
+            return "It still accepts nodes without a secret. Take null out of cluster.secret."
+        if self._cluster.tls.ca is not None and self._cluster.tls.cert is None:
+            return "It has cluster.tls.ca, but no certificate of yours yet. Finish that change."
+        return ""
+
+    @property
+    def is_configured_former(self) -> bool:
+        """True if the settings have a secret that the cluster has given up."""
+        return not set(self._preparation.configured_secrets).isdisjoint(self.present.former)
+
+    def describe(self) -> SecretsReply:
+        """Return the answer to another member."""
+        fingerprints = tuple(map(fingerprint, self.present.secrets))
+        is_configured = bool(self._preparation.configured_secrets)
+        return SecretsReply(fingerprints, self.obstacle or self.fault, is_configured)
+
+    def take(self, wanted: RotatedSecrets) -> None:
+        """Store these secrets, and use them. Raise `ConfigError` if they cannot be stored."""
+        folder, name = self._preparation.folder, self._cluster.name
+        for_clients = self.certificate_secrets and wanted.certificate_secrets(wanted.secrets)
+        if folder is not None and self._preparation.config.node.process == 0:
+            folder.write_rotated(wanted)
+            store_member_authorities(folder, wanted.secrets, name)
+            if for_clients:
+                folder.write("ca.pem", client_authorities(for_clients, name).decode())
+        before, self.present, self.certificate_secrets = self.present, wanted, for_clients
+        if wanted.secrets != before.secrets:
+            self._sealing.cluster_secrets = wanted.secrets
+            self._remember_former()
+            self._kernel.use_secrets(wanted.secrets)
+        self.on_change()
+
+    def _remember_former(self) -> None:
+        """Keep what was made with former secrets usable. No member can prove itself with them."""
+        self._sealing.former_secrets = former = self.present.former
+        # Clients still have contexts from before the last rotation, which may have had two rounds.
+        self._kernel.coordinator.tokens.use_secrets([*self._sealing.cluster_secrets, *former[:2]])

@@ -1,0 +1,324 @@
+"""Starts a rotation of the cluster secret, follows it, and leads it from step to step.
+
+The leader is the first member by name. It asks all others whether they have taken the current step,
+and then stores the next. If several act as leader, the ballots of the entry let only one succeed.
+
+If hosts are excluded, the new secret is never stored in the replicated entry. The leader generates
+it and sends it to each recipient, and there is no request by which a member could ask for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.defer import maybeDeferred, succeed
+
+from dynamo.config.secret_folder import new_secret
+from dynamo.errors import BucketExists, DynamoError, NotReady, Refused
+from dynamo.features.secret_rotation.member import OwnSecrets
+from dynamo.features.secret_rotation.messages import SecretDelivery, SecretsRead, SecretsReply
+from dynamo.features.secret_rotation.rules import (
+    ACCEPT,
+    DROP,
+    USE,
+    SecretChange,
+    fingerprint,
+    follow,
+)
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import SECRET_CHANGE
+from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, TWIN_TRIES
+from dynamo.log import make_logger
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.runtime.repeater import Repeater
+from dynamo.text.phrases import spoken_names
+
+LOOK_S = 0.5
+"""Seconds between two looks while a change is under way."""
+
+ASK_S = 3.0
+"""Seconds that a member has for its answer."""
+
+LINKED_MAX = 4
+"""Intermediate authorities that stay valid for clients. Each adds a certificate to the chain."""
+
+_change = msgspec.msgpack.Decoder(SecretChange)
+log = make_logger()
+
+
+class SecretChanges:
+    """The part of one member in changes of the secret."""
+
+    def __init__(self, kernel: Kernel, own: OwnSecrets, sealing: SealingKeys) -> None:
+        self.own, self._sealing = own, sealing
+        self._buckets, self._view = kernel.coordinator.buckets, kernel.cluster.view
+        self._clock = kernel.env.reactor
+        self._looks = Repeater(self._clock, self._look)
+        self._delivered = ""
+        """The secret that this member last received from the leader, or generated as leader."""
+
+    def handlers(self) -> dict[Any, Any]:
+        """Return the answers to other members, for `LocalReplica.handlers`."""
+        return {
+            SecretsRead: lambda op: succeed(self.own.describe()),
+            SecretDelivery: lambda op: maybeDeferred(self._receive, op),
+        }
+
+    def start(self) -> None:
+        """Follow the latest change, and those to come."""
+        self._buckets.table.watch_entries(self._note_entry)
+
+    def stop(self) -> None:
+        """Stop."""
+        self._looks.stop()
+
+    @property
+    def latest(self) -> SecretChange | None:
+        """The latest change that this member knows, None if there was none."""
+        return _read(self._buckets.table.get(SECRET_CHANGE))
+
+    # Requests of operators.
+
+    async def begin(self, without: Collection[str]) -> None:
+        """Start a rotation, or continue the current one. The hosts `without` are excluded.
+
+        Raises `Refused`, `NotReady` and `QuorumNotMet`.
+        """
+        before = _read(await self._buckets.latest(SECRET_CHANGE))
+        if before is not None and before.step != DROP:
+            if without:
+                await self._exclude(before, without)
+            return
+        for host in without:
+            self._require_down(host)
+        hosts = self._hosts()
+        await self._require_able(before, without)
+        old, new = self.own.present.secrets[0], new_secret(self._sealing.random_bytes)
+        sealed_old, sealed_new = await self._seal(old), await self._seal(new)
+        change = SecretChange(ACCEPT, fingerprint(old), fingerprint(new), sealed_new, sealed_old)
+        if before is not None and before.sealed_for_clients:
+            change = replace(
+                change,
+                sealed_for_clients=before.sealed_for_clients,
+                sealed_linked=(*before.sealed_linked, sealed_old)[-LINKED_MAX:],
+            )
+        await self._replace(before, change.exclude(without, hosts) if without else change)
+
+    async def _exclude(self, known: SecretChange, without: Collection[str]) -> None:
+        """Exclude hosts from the current rotation, whichever step it has reached by now."""
+        for host in without:
+            if host not in known.without:
+                self._require_down(host)
+        self._require_release((*self.excluded_from(known), *without))
+
+        def edit(stored: bytes) -> bytes:
+            change = _change.decode(stored)
+            if change.step == DROP:
+                raise NotReady("The rotation has just finished. Run the command again.")
+            change = change.exclude(without, self._hosts())
+            if not change.recipients:
+                raise _refusal("That would exclude every node.")
+            return msgspec.msgpack.encode(change)
+
+        await self._buckets.change_entry(SECRET_CHANGE, edit)
+
+    def excluded_from(self, change: SecretChange) -> tuple[str, ...]:
+        """Return the hosts that a rotation neither waits for nor gives the new secret."""
+        return change.excluded_of(self._hosts())
+
+    async def drop_authority(self) -> None:
+        """Let clients' certificates come from the present secret. Raises as `begin` does."""
+        before = _read(await self._buckets.latest(SECRET_CHANGE))
+        if before is not None:
+            if before.step != DROP:
+                raise _refusal("The secret is being changed. Wait until that has ended.")
+            await self._replace(before, replace(before, sealed_for_clients=b"", sealed_linked=()))
+
+    async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
+        """Return the answer of each member outside these hosts, None if it gives none."""
+        names, view = self._members(without), self._view
+        asked = filter(view.is_healthy, names)
+        replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), ASK_S)
+        return {name: replies.get(name) for name in names}
+
+    def _require_down(self, host: str) -> None:
+        if host not in self._hosts():
+            raise _refusal(f"There is no node {host!r}.")
+        if self._view.is_healthy(host):
+            raise _refusal(f"{host} is up. Only a node that is down can be excluded.")
+
+    def _require_release(self, without: Collection[str]) -> None:
+        version, release = (SECRET_DELIVERY, "0.5") if without else (TWIN_TRIES, "0.4")
+        if older := sorted({*hosts_of(self._view.protocol.members_before(version))} - {*without}):
+            why = " Earlier releases cannot keep a secret from an excluded node." if without else ""
+            raise _refusal(
+                f"First upgrade {spoken_names(older)} to release {release} or later.{why}"
+            )
+
+    async def _require_able(self, before: SecretChange | None, without: Collection[str]) -> None:
+        """Raise `Refused` unless all members can take part, and use the same secret."""
+        self._require_release(without)
+        replies = await self.ask_all(without)
+        if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
+            raise _refusal(
+                f"There is no answer from {spoken_names(silent)}, so nothing was changed. Wait "
+                "until all nodes are up, or exclude one that is down, with --without NODE. It "
+                "then needs the new secret by hand."
+            )
+        own = self.own.describe()
+        for name, reply in replies.items():
+            assert reply is not None
+            if reply.obstacle:
+                raise _refusal(f"{host_of(name)} cannot change its secret. {reply.obstacle}")
+            if reply.fingerprints[0] != own.fingerprints[0]:
+                raise _refusal(f"{host_of(name)} uses another secret. Finish that change first.")
+            # The next entry contains the current secret, so excluded hosts must be locked out.
+            if before is not None and before.without and not before.is_taken(reply.fingerprints):
+                raise _refusal(f"{host_of(name)} is still finishing the last rotation. Try again.")
+
+    async def _replace(self, before: SecretChange | None, after: SecretChange) -> None:
+        """Store a change in the place of `before`. Raise `NotReady` if that is not the latest."""
+        content = msgspec.msgpack.encode(after)
+        raced = NotReady("Another request changes the secret at this moment. Try again.")
+
+        def edit(present: bytes) -> bytes:
+            if _change.decode(present) not in (before, after):
+                raise raced
+            return content
+
+        if before is not None:
+            await self._buckets.change_entry(SECRET_CHANGE, edit)
+            return
+        try:
+            await self._buckets.make(SECRET_CHANGE, BucketProperties(entry=content), change=False)
+        except BucketExists:
+            raise raced from None
+
+    # The work in the background.
+
+    def _note_entry(self, entry: Bucket) -> None:
+        if entry.name == SECRET_CHANGE:
+            self._looks.wake()
+
+    async def _look(self) -> float | None:
+        change = self.latest
+        if change is None or self.own.obstacle:
+            return None
+        try:
+            self._follow(change)
+        except DynamoError as error:
+            self.own.fault = f"{str(error).removeprefix('configuration: ').rstrip('.')}."
+            return LOOK_S
+        self.own.fault = ""
+        if change.step == DROP:
+            return None
+        with suppress(DynamoError):  # Too few members are up, or another one was faster.
+            await self._lead(change)
+        return LOOK_S
+
+    def _receive(self, delivery: SecretDelivery) -> SecretsReply:
+        self._delivered = self._unseal(delivery.sealed)
+        self._looks.wake()
+        return self.own.describe()
+
+    def _find_new(self, change: SecretChange) -> str:
+        """Return the new secret of a rotation, or "" if this member does not have it."""
+        # Release 0.4 stores the secret in the entry even if hosts are excluded.
+        if change.sealed_new and host_of(self._view.name) not in change.without:
+            return self._unseal(change.sealed_new)
+        known = (self._delivered, *self.own.present.secrets)
+        return next((secret for secret in known if fingerprint(secret) == change.new), "")
+
+    def _follow(self, change: SecretChange) -> None:
+        before, for_clients = self.own.present, self._unseal(change.sealed_for_clients)
+        wanted = follow(before, change, self._find_new(change), for_clients)
+        wanted = replace(wanted, linked=tuple(map(self._unseal, change.sealed_linked)))
+        if wanted != before:
+            self.own.take(wanted)
+            if change.step == DROP and wanted.secrets != before.secrets:
+                log.info("The cluster has a new secret, and this node refuses the old one now.")
+
+    async def _lead(self, change: SecretChange) -> None:
+        members = self._members(self.excluded_from(change))
+        is_first = members[:1] == [self._view.name] and self._view.joined
+        if not is_first or not all(map(self._view.is_healthy, members)):
+            return
+        replies = await self.ask_all(self.excluded_from(change))
+        behind = [
+            name for name, r in replies.items() if not (r and change.is_taken(r.fingerprints))
+        ]
+        if behind:
+            if change.step == ACCEPT and not change.sealed_new:
+                await self._deliver(change, behind)
+            return
+        if change.step == USE:
+            await self._sealing.rewrap()
+        without = self.excluded_from(change)
+        if self._members(without) == [*replies]:
+            await self._replace(change, replace(change, without=without).advance())
+
+    async def _deliver(self, change: SecretChange, members: Collection[str]) -> None:
+        """Send the new secret to these members. A leader that lacks it generates another one."""
+        if new := self._find_new(change):
+            delivery = SecretDelivery(await self._seal(new))
+            await ask_members(self._view, self._clock, members, delivery, ASK_S)
+        else:
+            self._delivered = new_secret(self._sealing.random_bytes)
+            await self._replace(change, replace(change, new=fingerprint(self._delivered)))
+
+    def _hosts(self) -> list[str]:
+        return hosts_of(self._members(()))
+
+    def _members(self, without: Collection[str]) -> list[str]:
+        """Return the members of the ring, and those that are up and about to join it."""
+        up = (member.name for member in self._view.members() if member.liveness == "alive")
+        names = {*self._view.layout.names(), *up}
+        return sorted(name for name in names if host_of(name) not in without)
+
+    async def _seal(self, secret: str) -> bytes:
+        return await self._sealing.seal(SECRET_CHANGE, secret)
+
+    def _unseal(self, sealed: bytes) -> str:
+        if not sealed:
+            return ""
+        if (secret := self._sealing.unseal(SECRET_CHANGE, sealed)) is not None:
+            return secret
+        raise NotReady("This node cannot decrypt the new secret yet.")
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a change that has not ended, and settings that a change has left behind."""
+        node, change = host_of(self._view.name), self.latest
+        if change is not None and (change.step != DROP or self.own.fault):
+            yield Problem(
+                "secret_changes",
+                "warn" if self.own.fault else "note",
+                node if self.own.fault else "cluster",
+                f"The cluster's secret is being changed. {self.own.fault}".strip(),
+                "The old secret stays valid until all nodes have the new one.",
+                (Remedy("This says which nodes it waits for.", "dynamo secret rotate"),),
+            )
+        elif self.own.is_configured_former:
+            yield Problem(
+                "former_secret",
+                "note",
+                node,
+                f"The settings of {node} have a secret that the cluster has given up.",
+                "It has the new one in its data directory. With an empty one, it could not join.",
+                (Remedy("Put the secret from secrets/cluster there. That needs no restart."),),
+            )
+
+
+def _read(entry: Bucket) -> SecretChange | None:
+    return _change.decode(entry.properties.entry) if entry.is_there else None
+
+
+def _refusal(text: str) -> Refused:
+    return Refused("secret_not_changed", text)

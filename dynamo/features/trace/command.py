@@ -1,0 +1,106 @@
+"""The verb `dynamo trace`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+import click
+
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.option_types import SECONDS
+from dynamo.client.paths import STORED_PATH, read_path
+from dynamo.client.session import Session, with_cluster
+from dynamo.text.phrases import latency, moment, printable
+
+EVERY_S = 1.0
+OVERLAP_S = 3.0
+"""Seconds by which a question reaches back into the last one, because it may arrive late."""
+
+RUNNING_S = 1.0
+"""A request is shown before its end if it has taken so long, and again each time that doubles."""
+
+PLACES_MAX = 4
+
+Json = Mapping[str, Any]
+
+
+@click.command()
+@click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
+@click.option("--key", metavar="KEY", help="Only this access key, by its id or name.")
+@click.option(
+    "--slower", type=SECONDS, metavar="TIME", help="Only what takes longer, such as 100ms."
+)
+@click.option("--once", is_flag=True, help="Only show what runs now, and the last slow requests.")
+@with_cluster
+def command(
+    session: Session, path: str | None, key: str | None, slower: float | None, once: bool
+) -> None:
+    """Show the requests of all nodes, and where each spends its time.
+
+    It begins with those that run and the slow ones of the last ten minutes, and goes on until you
+    press Ctrl-C. The time goes to the client, the disk of the node that took the request, another
+    node, a wait for memory, or work. With --json, each request is a document on a line of its own.
+    """
+    client, timing, printer = session.client(), session.timing, _Printer(session)
+    place = None if path is None else read_path(path)
+    query = {"file": f"{place.bucket}/{place.key}"} if place else {}
+    query |= {"key": key or "", "slower": f"{min(slower or 0, 10**8):.6f}"}
+    while True:
+        asked_at = timing.now()
+        answer = client.ask("GET", "/v1/trace", query, accept=(404,))
+        if answer.status == 404:
+            raise Failure("This node runs an older release. Ask a newer one.", NOT_THERE)
+        trace = answer.json()
+        if "past" not in query and not trace["requests"]:
+            waits = "" if once else " Waiting for some; Ctrl-C ends it."
+            click.echo(f"No such request runs, and none was slow lately.{waits}", err=True)
+        printer.show(trace, is_first="past" not in query)
+        if once:
+            return
+        timing.sleep(EVERY_S)
+        query["past"] = f"{timing.now() - asked_at + OVERLAP_S:.3f}"
+
+
+@attrs.define
+class _Printer:
+    """Prints what is new in each answer."""
+
+    session: Session
+    _shown: dict[tuple[str, int, bool], float] = attrs.field(factory=dict)
+    """The seconds with which each request of the last answer was printed, running or ended."""
+
+    _remarks: set[str] = attrs.field(factory=set)
+
+    def show(self, trace: Json, *, is_first: bool) -> None:
+        silent = {each["node"] for each in trace["silent"]}
+        before, self._shown = self._shown, {n: s for n, s in self._shown.items() if n[0] in silent}
+        for request in trace["requests"]:
+            is_running = request["status"] is None
+            name, seconds = (request["node"], request["number"], is_running), request["seconds"]
+            is_due = seconds >= max(RUNNING_S, 2 * before.get(name, 0.0))
+            if is_first or (is_due if is_running else name not in before):
+                before[name] = seconds
+                click.echo(json.dumps(request) if self.session.as_json else self._line(request))
+            self._shown[name] = before.get(name, 0.0)
+        remarks = {f"The requests of {s['node']} are missing: {s['why']}." for s in trace["silent"]}
+        if trace["cut"]:
+            remarks.add("There are too many requests, so the quickest are left out. Try --slower.")
+        for remark in sorted(remarks - self._remarks):
+            click.echo(printable(remark), err=True)
+        self._remarks = remarks
+
+    def _line(self, request: Json) -> str:
+        began = moment(request["began"], self.session.timing.wall(), with_seconds=True)
+        status = {None: "runs", 0: "left"}.get(request["status"], request["status"])
+        spent = list(request["spent"].items())[:PLACES_MAX]
+        places = ", ".join(f"{place} {latency(seconds)}" for place, seconds in spent)
+        if request["waits_for"] not in (None, "work"):
+            places += f"; waits for {request['waits_for']}"
+        return printable(
+            f"{began.removeprefix('today ')}  {request['node']}  {status:>4}  "
+            f"{latency(request['seconds']):>7}  {request['name'] or request['key']}  "
+            f"{request['operation']} {request['file']}  ({places})"
+        )

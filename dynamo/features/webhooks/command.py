@@ -1,0 +1,179 @@
+"""The verbs `dynamo webhook add`, `ls`, `rm`, `allow` and `forget`."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import click
+
+from dynamo.client.command_aliases import GroupWithOtherNames
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.login import read_ca
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import SECONDS
+from dynamo.client.paths import BUCKET_NAME, STORED_PATH, read_path
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.features.deliveries.status_table import print_deliveries
+from dynamo.text.phrases import names, printable
+
+Json = Mapping[str, Any]
+
+_VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"}
+_WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
+
+
+def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options that describe a receiver, for `_read_webhook`."""
+    ca = "The certificate authority of the receiver, if the nodes do not trust it anyway."
+    for option in (
+        click.option("--requests-at-once", type=int, help="The most at once.  [default: 8]"),
+        click.option("--records-per-request", type=int, help="Events in one.  [default: 1]"),
+        click.option("--timeout", type=SECONDS, help="Seconds for an answer.  [default: 10]"),
+        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
+    ):
+        verb = option(verb)
+    return verb
+
+
+def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
+    """Return the body that describes a webhook. It has only what the user has named."""
+    secrets = {field: os.environ.get(variable) for field, variable in _VARIABLES.items()}
+    body = {"url": url, "ca": ca and read_ca(ca), **options}
+    body |= {field: text and text.strip("\ufeff \t\r\n") for field, text in secrets.items()}
+    return {field: value for field, value in body.items() if value is not None}
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Tell other programs of each file that is stored or deleted."""
+
+
+@command.command("add")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@click.argument("target", metavar="URL|NAME")
+@click.option("--suffix", default="", help="Only for files whose names end so, such as .jpg.")
+@click.option("--only", type=click.Choice(list(_WORDS.values())), help="Only these events.")
+@with_webhook
+@with_cluster
+def add(
+    session: Session, place: str, target: str, suffix: str, only: str | None, **options: Any
+) -> None:
+    """Post an event to a URL for each change of a bucket, from now on.
+
+    A URL needs the admin token. A bucket's owner can give a name from `dynamo webhook allow`
+    instead. DYNAMO_WEBHOOK_TOKEN is sent with each request, and DYNAMO_WEBHOOK_SECRET signs it.
+
+    Run it again to change the token or an option.
+    """
+    client, source, name = session.client(), read_path(place), target
+    if "://" in target:
+        body = {**_read_webhook(target, **options), "only_for": source.bucket}
+        name = client.ask("POST", "/v1/webhooks", body=body).json()["name"]
+    elif any(value is not None for value in options.values()):
+        raise click.UsageError("These options go with a URL, or with `dynamo webhook allow`.")
+    rule = {"webhook": name, "prefix": source.key, "suffix": suffix, "events": only and [only]}
+    answer = client.ask("POST", _path_of(source.bucket), body=rule)
+    text = f"The webhook {name} gets the changes of {source} from now on."
+    session.print_or_say(answer, f"{text} `dynamo webhook ls` shows if they arrive.")
+
+
+@command.command("ls")
+@click.argument("bucket", type=BUCKET_NAME, default="")
+@with_cluster
+def listed(session: Session, bucket: str) -> None:
+    """List the webhooks, and how far behind they are. Without BUCKET, this is for the admin."""
+    client = session.client()
+    states = _read_states(client, bucket)
+    rules = [
+        {"bucket": name, **rule}
+        for name in sorted({each["bucket"] for each in states})
+        for rule in client.ask("GET", _path_of(name)).json()["rules"]
+    ]
+    known = [] if bucket else client.ask("GET", "/v1/webhooks").json()["webhooks"]
+    if session.as_json:
+        told = {"rules": rules, "deliveries": states, "webhooks": known}
+        click.echo(json.dumps(told, ensure_ascii=False))
+        return
+    used = {rule["webhook"] for rule in rules}
+    rows = [_describe_rule(rule) for rule in rules]
+    rows += [(w["name"], w["address"], "no bucket", "") for w in known if w["name"] not in used]
+    if not rows:
+        click.echo("There are no webhooks. `dynamo webhook add BUCKET URL` makes one.", err=True)
+        return
+    print_table(("NAME", "ADDRESS", "FILES", "EVENTS"), rows)
+    if states:
+        click.echo()
+        print_deliveries(states, session.timing.wall(), everything=True)
+
+
+def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
+    events = ", ".join(_WORDS.get(event, event) for event in rule["events"])
+    files = f"{rule['bucket']}/{rule['prefix']}*{rule['suffix']}"
+    return rule["webhook"], rule["address"] or "unknown", files, events
+
+
+@command.command("rm")
+@click.argument("bucket", type=BUCKET_NAME)
+@click.argument("name", default="")
+@with_yes
+@with_cluster
+def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
+    """End the events of a bucket to a webhook. NAME is needed if the bucket has several."""
+    client = session.client()
+    used = sorted({rule["webhook"] for rule in client.ask("GET", _path_of(bucket)).json()["rules"]})
+    if not used or name not in ("", *used):
+        raise Failure(printable(f"{bucket} has no webhook {name}".strip() + "."), NOT_THERE)
+    if not name and len(used) > 1:
+        raise Failure(f"{printable(bucket)} has several webhooks: {names(used)}. Name one.")
+    name = name or used[0]
+    states = (each for each in _read_states(client, bucket) if each["target"] == name)
+    if any(each["state"] != "current" for each in states):
+        confirm(f"{name} may lack events, and would never get them. End it?", yes)
+    answer = client.ask("DELETE", f"{_path_of(bucket)}/{quoted(name)}")
+    session.print_or_say(answer, f"{name} gets no more events of {printable(bucket)}.")
+
+
+@command.command("allow")
+@click.argument("name")
+@click.argument("url")
+@with_webhook
+@with_cluster
+def allow(session: Session, name: str, url: str, **options: Any) -> None:
+    """Name a URL that the owners of all buckets may use, or give a webhook another URL.
+
+    S3 clients know it as arn:dynamo:sqs::NAME:webhook. Its token and its secret are taken as in
+    `dynamo webhook add`. What you do not name stays as it is.
+    """
+    body = _read_webhook(url, **options)
+    answer = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
+    text = f"This sends the events of a bucket there:  dynamo webhook add BUCKET {name}"
+    session.print_or_say(answer, text if answer.json()["only_for"] is None else "It is changed.")
+
+
+@command.command("forget")
+@click.argument("name")
+@with_yes
+@with_cluster
+def forget(session: Session, name: str, yes: bool) -> None:
+    """Forget the URL of a webhook, with its token."""
+    client = session.client()
+    if all(each["name"] != name for each in client.ask("GET", "/v1/webhooks").json()["webhooks"]):
+        raise Failure(f"There is no webhook {printable(name)}.", NOT_THERE)
+    if buckets := sorted({s["bucket"] for s in _read_states(client, "") if s["target"] == name}):
+        confirm(f"The events of {printable(names(buckets))} will stop. Forget the webhook?", yes)
+    client.ask("DELETE", f"/v1/webhooks/{quoted(name)}")
+
+
+def _path_of(bucket: str) -> str:
+    return f"/v1/buckets/{quoted(bucket)}/webhooks"
+
+
+def _read_states(client: NodeClient, bucket: str) -> list[Json]:
+    path = f"/v1/buckets/{quoted(bucket)}/deliveries" if bucket else "/v1/deliveries"
+    return [
+        each for each in client.ask("GET", path).json()["deliveries"] if each["kind"] == "webhook"
+    ]

@@ -1,0 +1,158 @@
+"""Answers the visit of a web site. A visitor has the rights of a client without a key."""
+
+from __future__ import annotations
+
+from functools import partial
+from http import HTTPStatus
+
+import attrs
+
+from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
+from dynamo.features.access.gate import AccessGate
+from dynamo.features.access.permissions import stored_rights
+from dynamo.features.s3.access.cors import admit_page, preflight
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.encryption import check_customer_key
+from dynamo.features.s3.errors import S3Error, code_of
+from dynamo.features.s3.redirects import REDIRECT_META
+from dynamo.features.s3.store import META, S3Store
+from dynamo.features.s3.uploads import DEFAULT_TYPE
+from dynamo.features.website import rules
+from dynamo.features.website.hosts import SiteHosts, is_presigned
+from dynamo.features.website.rules import VisitedUrl, Website
+from dynamo.http.errors import Answer, error_headers
+from dynamo.http.request import AuditNote, Request
+from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.names import check_key, decode_path
+from dynamo.kernel.model.record import Version
+from dynamo.rest.conditional_requests import OF_READS
+from dynamo.rest.object_response import (
+    Presentation,
+    meta_headers,
+    serve_despite_replacement,
+    serve_version,
+)
+
+_HTML = (b"Content-Type", b"text/html; charset=utf-8")
+_EXPLANATIONS = {
+    403: "This page is not public. The owner of the site can open its bucket to everybody.",
+    404: "This site has no such page.",
+    503: "Try again in a moment.",
+}
+
+Page = tuple[ReadResult, Version]
+
+
+@attrs.frozen
+class Sites:
+    """The web sites of a node. These are the `SiteHooks` of S3."""
+
+    store: S3Store
+    gate: AccessGate | None
+    hosts: SiteHosts
+
+    def is_visit(self, request: Request) -> bool:
+        found = self.hosts.find(request.head)
+        return found is not None and (found.is_custom_domain or not self._is_logged_in(request))
+
+    def _is_logged_in(self, request: Request) -> bool:
+        """Return True if a password or token is valid here. Any other was meant for a proxy."""
+        if self.gate is None or b"authorization" not in request.head.fields:
+            return False
+        try:
+            return self.gate.credentials.identify(request).kind != "nobody"
+        except DynamoError:
+            return False
+
+    async def serve(self, request: Request) -> Answer | None:
+        visited = self.hosts.find(request.head)
+        assert visited is not None
+        bucket, site, _ = visited
+        if request.method not in (b"GET", b"HEAD", b"OPTIONS") or is_presigned(request.head):
+            why = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
+            raise BadRequest("misdirected", why, 421)
+        request.head.fields.pop(b"authorization", None)  # Visitors are always anonymous.
+        request.foreground = True
+        try:
+            key = decode_path(request.head.path[1:])
+            request.audit_note = AuditNote("GetObject", f"{bucket}/{key}", is_change=False)
+            if self.gate is not None:
+                await self.gate.identify(request, bucket, "GetObject")
+            call = S3Call(request, bucket, key, {}, request.body, bucket)
+            if call.method == "OPTIONS":
+                return await preflight(self.store, call)
+            await admit_page(self.store, call, is_open=self.gate is None)
+            return await serve_despite_replacement(partial(self._answer, call, site))
+        except DynamoError as error:
+            if request.startedWriting:
+                raise
+            status, _ = code_of(error)
+            return _plain_page(status, error_headers(error, status))
+
+    async def _answer(self, call: S3Call, site: Website) -> Answer | None:
+        request = call.request
+        is_secure = request.isSecure() or call.fields.get(b"x-forwarded-proto") == b"https"
+        scheme, query = "https" if is_secure else "http", request.head.query
+        asked = VisitedUrl(scheme, call.header("host") or "", call.key, query.decode("latin-1"))
+        if redirect := rules.find_redirect(site, asked, None):
+            return _redirect(*redirect)
+        key = rules.page_of(site, call.key)
+        page = await self._find(call, key)
+        if not isinstance(page, int):
+            if location := page[1].meta.get(REDIRECT_META):
+                return _redirect(rules.MOVED, rules.quote_address(location))
+            return await self._send(call, page, 200)
+        if key == call.key and not isinstance(await self._find(call, f"{key}/{site.index}"), int):
+            return _redirect(rules.FOUND, rules.folder_location(asked))
+        if redirect := rules.find_redirect(site, asked, page):
+            return _redirect(*redirect)
+        instead = await self._find(call, site.error) if site.error else page
+        if isinstance(instead, int) and site.error.startswith("/"):  # A URL path, not a key.
+            instead = await self._find(call, site.error.lstrip("/"))
+        if isinstance(instead, int):
+            return _plain_page(page, [])
+        for name in (b"range", *OF_READS):  # They are about the file that was asked for.
+            call.fields.pop(name, None)
+        return await self._send(call, instead, page)
+
+    async def _find(self, call: S3Call, key: str) -> Page | int:
+        """Return a file that the visitor may read, or else the status 403 or 404.
+
+        Only a visitor who could read a file learns that it is missing.
+        """
+        try:
+            found, version = await self.store.find(call.bucket, check_key(key), brief=True)
+        except (NoSuchFile, S3Error, BadRequest):
+            return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
+        try:
+            call.access.require("GetObject", call.bucket, key, stored_rights(version))
+            check_customer_key(self.store, call, version)
+        except (AccessDenied, S3Error):
+            return 403
+        return found, version
+
+    async def _send(self, call: S3Call, page: Page, status: int) -> Answer | None:
+        found, version = page
+        shown = Presentation(
+            etag=etag_of(version.etag),
+            stored=meta_headers(version, META),
+            is_sandboxed=False,
+            status=status,
+        )
+        kind, coordinator = version.content_type or DEFAULT_TYPE, self.store.coordinator
+        return await serve_version(call.request, coordinator, found, version, kind, [], shown)
+
+
+def _redirect(status: int, location: str) -> Answer:
+    return Answer(status, [(b"Location", location.encode())])
+
+
+def _plain_page(status: int, headers: list[tuple[bytes, bytes]]) -> Answer:
+    """Return the page for an error. It has no text of the visitor, and none about the cluster."""
+    title = f"{status} {HTTPStatus(status).phrase}"
+    page = (
+        '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width">'
+        f"<title>{title}</title><h1>{title}</h1><p>{_EXPLANATIONS.get(status, '')}</p></html>\n"
+    )
+    return Answer(status, [_HTML, *headers], page.encode())

@@ -1,0 +1,91 @@
+"""The stored history of the room (`dynamo.ops.capacity.rules`), and what it says about this node's
+disk.
+
+The history is one row of `meta`, of at most 3 kB. Nothing depends on it. So if it is damaged, the
+node begins a new one.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.log import make_logger
+from dynamo.ops.capacity.rules import DiskPace, RoomHistory, RoomSample
+
+ROOM = b"room:1"
+"""The row of `meta`. It has `RoomHistory.steady_since`, and then the samples. Another layout needs
+another number."""
+
+_STEADY_SINCE = struct.Struct(">q")
+_SAMPLE = struct.Struct(">qqq")
+
+log = make_logger()
+
+
+def usable_bytes(space: DiskSpace) -> int:
+    """Return the bytes that new replicas can take. A node keeps a reserve for deletes.
+
+    A free inode holds one chunk at most. Once half of the inodes are used, it is expected to hold
+    as much as the used ones do.
+    """
+    free, used = max(space.free - RESERVE_BYTES, 0), space.inodes - space.inodes_free
+    if not space.inodes:
+        return free
+    each = (space.size - space.free) // used if used > space.inodes_free else CHUNK_BYTES
+    return min(free, space.inodes_free * min(each, CHUNK_BYTES))
+
+
+@attrs.define(eq=False)
+class RoomStore:
+    """The history of one node. `wall_clock` returns seconds since the epoch."""
+
+    disk: Disk
+    committer: GroupCommitter
+    wall_clock: Callable[[], float]
+    history: RoomHistory = attrs.field(factory=RoomHistory)
+
+    pace: DiskPace | None = None
+    """The pace of this node's disk, as `measure` has last found it."""
+
+    def load(self) -> None:
+        """Load the history from the data directory."""
+        try:
+            data = read_fact(self.disk.engine.view(), ROOM)
+            if data is not None:
+                rows = _SAMPLE.iter_unpack(data[_STEADY_SINCE.size :])
+                samples = tuple(map(RoomSample._make, rows))
+                self.history = RoomHistory(samples, *_STEADY_SINCE.unpack_from(data))
+        except (Corrupt, struct.error):
+            log.warn("The history of the used room is damaged, so it begins anew. No file is lost.")
+        self.measure()
+
+    def measure(self) -> None:
+        """Find the pace of the disk from the history and from what it holds now."""
+        space = self.disk.health.space
+        if space is not None:
+            used, free = space.size - space.free, usable_bytes(space)
+            self.pace = self.history.disk_pace(self.wall_clock(), used, free)
+            self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
+
+    def note_moving(self) -> None:
+        """Note that copies move between nodes now. The next sample stores it."""
+        self.history = attrs.evolve(self.history, steady_since=int(self.wall_clock()))
+
+    def add(self, files: int, space: DiskSpace) -> Deferred[None]:
+        """Add a sample for this moment, and store the history. This works on a full disk too."""
+        sample = RoomSample(int(self.wall_clock()), files, space.size - space.free)
+        self.history = history = self.history.add(sample)
+        rows = (_SAMPLE.pack(*each) for each in history.samples)
+        data = _STEADY_SINCE.pack(history.steady_since) + b"".join(rows)
+        return self.committer.submit(frees_space(lambda txn: write_fact(txn, ROOM, data)))

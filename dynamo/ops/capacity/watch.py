@@ -1,0 +1,193 @@
+"""The watch over the room of the cluster: its samples, `GET /v1/room`, and its metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import DynamoError
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
+from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.log import make_logger
+from dynamo.ops.capacity.rules import DAY_S, MemberDisk, find_capacity
+from dynamo.ops.capacity.store import RoomStore, usable_bytes
+from dynamo.ops.cluster.operator_json import (
+    BucketSizeJson,
+    DisksJson,
+    GrowthJson,
+    RoomJson,
+    RoomSampleJson,
+)
+from dynamo.ops.erasure_coding_forecasts import CodeForecasts
+from dynamo.text.timestamps import timestamp
+
+LISTED_MAX = 100
+"""The largest buckets that `GET /v1/room` lists."""
+
+METERED_MAX = 1000
+"""The largest buckets that have metrics of their own."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class RoomWatch:
+    """The room of the cluster, as one node sees it."""
+
+    store: RoomStore
+    totals: BucketTotals
+    buckets: BucketTable
+    node_state: NodeState
+    codes: CodeForecasts = attrs.field(factory=CodeForecasts)
+
+    _largest: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
+    """The buckets as they were last counted, by name, the largest first."""
+
+    _file_systems: dict[str, str] = attrs.field(factory=dict)
+    """The last known file system of each member. A member that is down keeps its share of it."""
+
+    _counted_at: float | None = None
+    _is_sampling: bool = False
+    _is_stopped: bool = False
+
+    def look(self) -> None:
+        """Measure the pace of the disk, and take a sample if one is due. Call this regularly."""
+        store, view = self.store, self.totals.view
+        if store.disk.health.space is None or not view.joined:
+            return
+        if view.second_ring is not None or self.node_state.refilling:
+            store.note_moving()
+        store.measure()
+        if not self._is_sampling and store.history.is_due(store.wall_clock()):
+            self._is_sampling = True
+            Deferred.fromCoroutine(self._sample()).addErrback(
+                lambda failure: log.failure("The used room was not noted", failure=failure)
+            )
+
+    def stop(self) -> None:
+        """Store nothing more."""
+        self._is_stopped = True
+
+    async def _sample(self) -> None:
+        try:
+            used, space = await self._count(), self.store.disk.health.space
+            if used is not None and space is not None and not self._is_stopped:
+                await self.store.add(used, space)
+        except DynamoError as error:
+            log.debug("The used room was not noted: {why}", why=error)
+        finally:
+            self._is_sampling = False
+
+    async def _count(self) -> int | None:
+        """Count the buckets, and return their size. Return None if no member answers."""
+        buckets = list(self.buckets.live.values())
+        self._counted_at = self.totals.clock.seconds()
+        found = await self.totals.of(buckets) if buckets else {}
+        self._largest = sorted(found.items(), key=lambda item: (-item[1].bytes, item[0]))
+        return sum(total.bytes for total in found.values()) if found or not buckets else None
+
+    async def report(self) -> RoomJson:
+        """Return the answer of `GET /v1/room`. What nobody knows is None."""
+        view, history = self.totals.view, self.store.history
+        await view.refresh()
+        used = await self._count() if view.joined else None
+        by_code, plain = await self.codes.shares(), self._shares()
+        coded = {code: find_capacity(self._disks(shares)) for code, shares in by_code.items()}
+        now, disks = self.store.wall_clock(), list(self._disks(plain))
+        capacity = find_capacity(disks)
+        growth = None if used is None else history.growth(now, used)
+        told = {disk.node for disk in disks}
+        past = [(sample.at, sample.files) for sample in history.until(now)]
+        return RoomJson(
+            used=used,
+            fits=None if capacity is None else capacity.fits,
+            fits_coded={code: each.fits for code, each in coded.items() if each is not None},
+            copies=self._copies(),
+            disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
+            not_counted=[host for host in self._hosts() if host not in told],
+            growth=None if growth is None else GrowthJson(growth[0], round(growth[1] / DAY_S, 3)),
+            full_in_seconds=None if capacity is None else capacity.full_in_s,
+            full_first=None if capacity is None else capacity.full_first,
+            buckets=[
+                BucketSizeJson(name, total.bytes, total.objects)
+                for name, total in self._largest[:LISTED_MAX]
+            ],
+            bucket_count=len(self._largest),
+            history=[
+                RoomSampleJson(timestamp(int(at * 1000)), size)
+                for at, size in (past if used is None else [*past, (now, used)])
+            ],
+        )
+
+    def _copies(self) -> int:
+        return min(self.totals.defaults.n, len(self._hosts()))
+
+    def _hosts(self) -> list[str]:
+        return hosts_of(member.name for member in self.totals.view.ring.members)
+
+    def _shares(self) -> dict[str, float]:
+        """Return for each member of the ring the part of all files of which it has a copy."""
+        ring = self.totals.view.ring
+        owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
+        whole, copies = max(sum(owned.values()), 1), self._copies()
+        return {name: copies * count / whole for name, count in owned.items()}
+
+    def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
+        """Yield the disks of the members that have a share, if they tell of theirs."""
+        view = self.totals.view
+        members = view.members()
+        # A process that is away has its part on the disk of which the others tell.
+        of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
+        for host in {host_of(member.name) for member in view.ring.members if member.size}:
+            of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
+        known = self._file_systems
+        known = {m.name: m.disk.id if m.disk else known.get(m.name, "") for m in members}
+        self._file_systems, shared = (
+            known,
+            {m.disk.id: m.disk for m in members if m.disk and m.disk.id},
+        )
+        for member in members:
+            disk = (
+                member.disk or of_hosts.get(host_of(member.name)) or shared.get(known[member.name])
+            )
+            if disk is not None and member.name in shares:
+                yield MemberDisk(
+                    node=host_of(member.name),
+                    id=disk.id,
+                    size=disk.size,
+                    free=usable_bytes(disk),
+                    bytes_per_day=disk.bytes_per_day,
+                    share=shares[member.name],
+                )
+
+    async def count_for_metrics(self) -> None:
+        """Count the buckets again, unless that was done a moment ago.
+
+        Every node is scraped, and a count asks every member. So the moment lasts a second for each
+        member, and no node is asked more than once a second.
+        """
+        view, last = self.totals.view, self._counted_at
+        if view.joined and (
+            last is None or self.totals.clock.seconds() >= last + len(view.ring.members)
+        ):
+            await self._count()
+
+    def readings(self) -> Iterable[Gauge]:
+        """Yield the metrics of this node's disk, and of the buckets in the whole cluster."""
+        space = self.store.disk.health.space_with_pace()
+        if space is not None:
+            yield Gauge("disk_size_bytes", {(): space.size})
+            yield Gauge("disk_free_bytes", {(): usable_bytes(space)})
+            if space.inodes:
+                yield Gauge("disk_inodes", {(): space.inodes})
+                yield Gauge("disk_free_inodes", {(): space.inodes_free})
+            if space.bytes_per_day is not None:
+                yield Gauge("disk_growth_bytes_per_day", {(): space.bytes_per_day})
+        metered = self._largest[:METERED_MAX]
+        yield Gauge("bucket_bytes", {(name,): t.bytes for name, t in metered}, ("bucket",))
+        yield Gauge("bucket_objects", {(name,): t.objects for name, t in metered}, ("bucket",))

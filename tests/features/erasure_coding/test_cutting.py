@@ -1,0 +1,52 @@
+"""Tests of the rule that cuts the last stripe of a small file."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, locate, longest_chunk
+from dynamo.kernel.storage.disk.chunks import digest_of
+
+MIB, BLOCK = 1024 * 1024, 4096
+
+
+def room(sizes: list[int], k: int = 4, m: int = 2) -> int:
+    """Return the bytes that the chunks of a file take with a code, in whole blocks of a disk."""
+    *stripes, last = (sizes[at : at + k] for at in range(0, len(sizes), k))
+    length = longest_chunk(k, len(stripes) + 1, last)
+    stored = [size for each in stripes for size in (*each, *[max(each)] * m)]
+    stored += [*(last if length == max(last) else [length] * k), *[length] * m]
+    return sum(-(-size // BLOCK) * BLOCK for size in stored)
+
+
+@pytest.mark.parametrize("list_of_parts", [[], [300]])
+def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
+    list_of_parts: list[int],
+) -> None:
+    for whole in range(8, 60):
+        for rest in (0, 1, BLOCK + 1, *range(MIB // 8, MIB, MIB // 8), MIB - 1):
+            sizes = [MIB] * whole + [rest] * bool(rest)
+            assert room(sizes + list_of_parts) < 1.58 * sum(sizes), (whole, rest)
+
+
+def test_the_rule_never_changes() -> None:
+    cases = (4, 3, [100]), (4, 6, [100]), (4, 7, [100]), (4, 3, [100] * 3), (4, 2, [100] * 3)
+    assert [longest_chunk(*case) for case in cases] == [25, 25, 100, 100, 75]
+    assert longest_chunk(1, 2, [7]) == 7
+
+
+def test_the_pieces_give_each_range_of_each_chunk() -> None:
+    rng, cuts = Random(1), 0
+    for _ in range(300):
+        k = rng.randint(2, 16)
+        chunks = [rng.randbytes(rng.randint(1, 40)) for _ in range(rng.randint(1, k))]
+        if found := cut_stripe(k, 1, [*map(digest_of, chunks)], chunks):
+            (cut, pieces), chunk, cuts = found, rng.choice(chunks), cuts + 1
+            start, stop = sorted(rng.sample(range(len(chunk) + 1), 2))
+            spans = locate(cut, digest_of(chunk), start, stop)
+            assert b"".join(pieces[s.number][s.start : s.stop] for s in spans) == chunk[start:stop]
+            assert [s.size for s in spans] == [len(pieces[s.number]) for s in spans]
+            assert len(pieces) <= k
+    assert cuts > 200

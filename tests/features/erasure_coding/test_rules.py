@@ -1,0 +1,181 @@
+"""A situation for each rule of docs/internals/features/codes.md, in which a file needs it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+from unittest.mock import patch
+
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import Overloaded
+from dynamo.features.erasure_coding import holder
+from dynamo.features.erasure_coding.holder_client import Asker
+from dynamo.features.erasure_coding.messages import FragmentPurge, KeepFragments
+from dynamo.features.versioning import version_changes
+from dynamo.kernel.coordinator.requests import RequestOptions
+from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
+
+
+def spare(cluster: CodedCluster, names: Iterable[str] = ()) -> int:
+    """Return how many of these nodes, or of all, the only file can lose by its best code."""
+    placed = cluster.placed()
+    parts = {part for name in names or cluster.names for part in placed.get(name, ())}
+    return max((n - k for k, n in Counter(k for k, _ in parts).items()), default=-1)
+
+
+def stored(size: int = 6, members: int = 0) -> CodedCluster:
+    cluster = CodedCluster(size, members=members)
+    cluster.store()
+    return cluster
+
+
+def test_copies_stay_until_the_last_holder_has_said_yes() -> None:
+    cluster = CodedCluster()
+    for link in cluster.around(cluster.ranking("k")[5]):
+        link.refuse = lambda op: Overloaded("disk") if isinstance(op, KeepFragments) else None
+    cluster.store()
+    assert cluster.marks() == [False] * 3
+
+
+def test_the_copy_of_an_owner_is_not_its_fragment() -> None:
+    assert spare(stored()) == 2
+
+
+def test_a_fragment_that_is_still_being_made_frees_nothing() -> None:
+    cluster = CodedCluster()
+    cluster.put("n1", "k", content(3000))
+    cluster.pass_time(1)
+    coding = cluster.nodes[cluster.ranking("k")[0]].codes.coding
+    with patch.object(holder, "SLICE_S", 0.01):
+        while not any(node.codes.builder.builds for node in cluster.up):
+            assert cluster.run(coding.step())
+    assert cluster.marks() == [False] * 3
+
+
+def test_holders_with_another_code_do_not_say_yes() -> None:
+    cluster = stored()
+    cluster.set_code("2+2", at=cluster.ranking("k")[:1])
+    cluster.work("moving")
+    assert spare(cluster) == 2
+
+
+def test_an_old_yes_frees_nothing_after_the_code_has_changed_back() -> None:
+    cluster, gate, usual = stored(), Deferred[None](), Asker.ask
+    slow, *others = cluster.ranking("k")
+    moving = cluster.nodes[slow].codes.moving
+
+    async def ask(asker: Asker, *given: Any, **named: Any) -> Any:
+        verdicts = await usual(asker, *given, **named)
+        if asker is moving.asker:
+            await gate
+        return verdicts
+
+    cluster.set_code("2+2")
+    cluster.run(moving.step())
+    with patch.object(Asker, "ask", ask):
+        step = cluster.begin(moving.step())
+        cluster.pass_time(2)
+        cluster.set_code("4+2")
+        cluster.work("moving", at=others)
+    gate.callback(None)
+    cluster.wait(step)
+    assert spare(cluster) == 2
+
+
+def test_fragments_stay_while_any_owner_has_the_replaced_version() -> None:
+    cluster = stored()
+    first, second, *_ = cluster.ranking("k")
+    cluster.put_without(second, first, "k", b"new")
+    cluster.heal()
+    cluster.work("freeing")
+    assert spare(cluster) == 2
+
+
+def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
+    cluster = stored()
+    first, *_, entry = cluster.ranking("k")
+
+    coordinator, usual = cluster.nodes[entry].coordinator, version_changes.replace_version
+
+    async def replace_slowly(*given: Any, **named: Any) -> Any:
+        for name in cluster.ranking("k")[:3]:
+            cluster.link(entry, name).delay = 0.6
+        return await usual(*given, **named)
+
+    with patch.object(version_changes, "replace_version", replace_slowly):
+        change = cluster.begin(
+            version_changes.change_notes(
+                coordinator, "b", "k", lambda _: {"tags": "a=b"}, options=RequestOptions()
+            )
+        )
+        cluster.pass_time(0.1)
+    cluster.delete(first, "k")
+    cluster.pass_time(0.1)
+    cluster.run(cluster.nodes[first].codes.freeing.step())
+    cluster.wait(change)
+    assert cluster.marks()
+    assert spare(cluster) == 2
+
+
+def test_a_late_purge_spares_equal_content_that_was_stored_again() -> None:
+    cluster, gate = stored(), Deferred[None]()
+    first, *_, late = cluster.ranking("k")
+    handlers = cluster.nodes[late].local.handlers
+    purge = handlers[FragmentPurge]
+    handlers[FragmentPurge] = lambda op: gate.addCallback(lambda _: purge(op))
+    cluster.delete(first, "k")
+    cluster.pass_time(1)
+    cluster.begin(cluster.nodes[first].codes.freeing.step())
+    cluster.until(lambda: len(cluster.placed()) == 2, "the others have purged")
+    cluster.put(first, "k", BODY)
+    cluster.work("coding")
+    gate.callback(None)
+    cluster.pass_time(1)
+    assert (cluster.marks(), spare(cluster)) == ([True] * 3, 2)
+
+
+def test_a_member_leaves_only_after_its_fragments() -> None:
+    cluster = stored()
+    leaving, *staying = cluster.names
+    cluster.change(*staying)
+    if cluster.nodes[leaving].codes.moving.why_staying():
+        cluster.work("moving", at=[leaving])
+    assert not cluster.nodes[leaving].codes.moving.why_staying()
+    assert spare(cluster, staying) == 2
+
+
+def test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted() -> None:
+    cluster = stored()
+    leaving, *staying = cluster.ranking("k")
+    cluster.replace_disks(*staying[2:])
+    cluster.change(*staying)
+    for _ in range(3):
+        cluster.work("moving", at=[leaving])
+    assert "'k' in bucket 'b'" in cluster.nodes[leaving].codes.moving.why_staying()
+    cluster.delete(leaving, "k")
+    cluster.work()
+    cluster.pass_time(30)
+    cluster.work()
+    assert not cluster.nodes[leaving].codes.moving.why_staying()
+
+
+def test_nothing_is_freed_for_a_member_that_only_joins() -> None:
+    cluster = stored(7, members=6)
+    cluster.change(*cluster.names[1:])
+    cluster.work("moving")
+    assert cluster.names[6] in cluster.placed()
+    assert spare(cluster, cluster.names[:6]) == 2
+
+
+def test_a_file_is_coded_although_a_holder_was_away_between_two_looks() -> None:
+    cluster = CodedCluster()
+    first, *_, away = cluster.ranking("k")
+    cluster.work("coding")
+    cluster.put(first, "k", BODY)
+    cluster.pass_time(1)
+    with patch.object(type(cluster.nodes[first].codes.plans), "away", lambda *_: [away]):
+        cluster.run(cluster.nodes[first].codes.coding.step())
+    cluster.work("coding")
+    assert cluster.marks() == [True] * 3
