@@ -246,6 +246,16 @@ def test_an_acl_header_of_an_imported_key_publishes_nothing(store: Store) -> Non
         assert [store.call(who, "GET /box/a").status for who in (NOBODY, ROOT)] == [403, 200]
 
 
+@pytest.mark.parametrize(("effect", "status"), [(allow, 200), (deny, 403)])
+def test_an_imported_key_gets_only_the_bucket_statements_that_name_it(store, effect, status):
+    store.import_policy(allow("GetObject", "other/*"))
+    public = allow("GetObject", "box/*", Principal="*")
+    named = effect("GetObject", "box/secret/*", Principal={"AWS": "app"})
+    assert store.call(ROOT, "PUT /box?policy", document(public, named)).status == 204
+    assert store.call(APP, "GET /box/secret/a").status == status
+    assert [store.call(who, "GET /box/open").status for who in (NOBODY, APP)] == [200, 403]
+
+
 def test_a_check_names_the_deciding_statement(store: Store) -> None:
     store.import_policy(allow("*", "*"), deny("Get*", "box/*", Sid="Local", Condition=FROM_HERE))
     assert store.check("read", "open") == {

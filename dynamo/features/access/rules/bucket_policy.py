@@ -194,6 +194,10 @@ class Policy:
                 found = found or statement
         return found
 
+    def naming(self, key_id: str | None) -> Policy:
+        """Return the statements that name this access key as a principal."""
+        return Policy(tuple(each for each in self.statements if key_id in each.principals.items))
+
     @property
     def is_public(self) -> bool:
         """Return True if the policy gives something to everybody."""

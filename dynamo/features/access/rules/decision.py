@@ -145,10 +145,12 @@ def _decide_for_guest(
 ) -> Decision:
     """Decide for a client without a permission of its own."""
     action, is_restricted = ACTIONS[access.action], rules.block.restrict_public_buckets
-    if is_imported(table, access.key_id) and not (
-        rules.policy is not None and access.key_id in rules.policy.key_ids
-    ):
-        return _NO_PERMISSION  # In MinIO, public access is for anonymous clients only.
+    if is_imported(table, access.key_id):
+        # In MinIO, public access is for anonymous clients only.
+        named = rules.policy and rules.policy.naming(access.key_id).find(_question(access, "one"))
+        if named is None or (is_restricted and rules.has_public_policy):
+            return _NO_PERMISSION
+        allowing = named
     if allowing is not None and not (is_restricted and rules.has_public_policy):
         return Decision(True, f"{allowing.label} of the bucket policy")
     if not is_restricted and table.is_public(access.bucket, action.need):
