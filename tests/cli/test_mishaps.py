@@ -73,7 +73,7 @@ def test_a_login_keeps_the_key_that_it_replaces(store, monkeypatch):
 
 def test_rm_deletes_only_the_files_that_it_has_asked_about(store, monkeypatch):
     store.fill({"old/a": b"x"}, "b")
-    monkeypatch.setattr(rm, "confirm", lambda *_: store.fill({"old/new": b"x"}, "b"))
+    monkeypatch.setattr(rm, "confirm", lambda *_, **__: store.fill({"old/new": b"x"}, "b"))
     run_command("rm", "-r", "b/old/", url=store.url)
     assert list(store.files("b")) == ["old/new"]
 
