@@ -110,7 +110,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     seconds, end = Fraction(0), 0
     while part := _PART_OF_TIME.match(text, end):
         if part[2] == "M" or part[2].lower().startswith("mo"):
-            raise ValueError("may mean months, which differ in length; write 30d, or 30min")
+            raise ValueError(f"may mean months, which differ in length; {_advise_unit(part[1])}")
         if part[2].lower() not in _SECONDS:
             raise ValueError(refusal)
         seconds += _read_digits(part[1], refusal) * _SECONDS[part[2].lower()]
@@ -129,8 +129,13 @@ def refuse_ambiguous_minutes(text: str) -> None:
     units = [None, *(_SECONDS.get(unit.lower()) for _, unit in parts), None]
     for (count, unit), before, after in zip(parts, units, units[2:], strict=False):
         if unit == "m" and before != 3600 and after != 1:
-            days = int(count) * 30 if count.isdigit() else 30
-            raise ValueError(f"may mean minutes or months; write {count}min, or days like {days}d")
+            raise ValueError(f"may mean minutes or months; {_advise_unit(count)}")
+
+
+def _advise_unit(count: str) -> str:
+    if count.isdecimal() and len(count) < 10:
+        return f"write {count}min for minutes, or {int(count) * 30}d for {count} x 30 days"
+    return "write min for minutes, or d for days"
 
 
 def read_seconds(text: str) -> float:

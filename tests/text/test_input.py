@@ -70,6 +70,7 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
         (read_rate, "10Mb/s", "may mean bits or bytes; write 10Mbit/s or 10MB/s"),
         (read_duration, "30", "has no unit"),
         (read_duration, "1M", "may mean months"),
+        (read_duration, "7M", "write 7min for minutes, or 210d"),
         (read_duration, "P1M", "is no length of time"),
         (read_duration, "1h30", "is no length of time"),
         (read_days, "36h", "is no whole number of days; write 2d"),
