@@ -1,38 +1,32 @@
-"""All that a node knows about one key: its versions and its causal history.
+"""The replicated state of one key: its versions and their causal history.
 
 A `Record` is a dotted version vector set (Almeida, Baquero, Gonçalves, Preguiça and Fonte:
 "Scalable and accurate causality tracking for eventually consistent stores", 2014). Each write gets
-a *dot*, which is the name of an actor and that actor's next counter. The *context* maps each actor
-to the highest counter seen. It says which writes the record knows, including those that were
-replaced since. Three rules hold:
+a *dot*, a unique (actor, counter) pair. The *context* is a version vector that covers every write
+the record has seen, including superseded ones. Concurrent versions are *siblings*. The invariants:
 
-- Each dot is given out once, by the node that the actor's name belongs to.
-- A version is dropped only if a context covers its dot, never because of its age. Twins and
-  buckets with `conflicts: latest` are exceptions, which are described below.
-- `Record.merge` is associative, commutative and idempotent. Replicas may exchange records in any
-  order and any number of times, and they end up equal (Dynamo §4.4).
+- Each dot is issued once, by the node that owns the actor.
+- A version is dropped only if a context covers its dot, never because of its age. Duplicates and
+  last-write-wins, both described below, are the exceptions.
+- `Record.merge` is associative, commutative and idempotent, so replicas converge (Dynamo §4.4).
 
-A client that does not know if its write succeeded may send it again with the same *retry key*.
-A record remembers such a write for some time after it was replaced (`Record.replaced`), so a retry
-that finds it makes no version. Tries that do not know of each other make one each. If they replace
-the same versions they are *twins*, and whatever replaces one twin replaces all. Any other try
-stays: it may have replaced the very write that replaced the first, and then the file would be gone.
+Retries. A record remembers superseded writes that had an idempotency key for some time
+(`Record.replaced`), so that a late retry creates no version. Concurrent attempts create one version
+each. If they supersede the same versions, they are duplicates: they share a deduplication tag
+(`Version.twin`), and superseding one supersedes all. Any other attempt is kept. It may have
+superseded the write that superseded the first attempt, so dropping it could lose the file.
 
-In a bucket with `conflicts: latest`, callers pass `latest=True`. The record then keeps only the
-version with the highest stamp. A delete becomes a version too, because it has to compete by stamp
-with other writes.
+Last-write-wins (LWW). For buckets with `conflicts: latest`, callers pass `latest=True`. The record
+then keeps only the version with the highest timestamp, and a delete is a version too. A conditional
+write is ordered directly after the version that it replaces (`Version.place`), ahead of all
+unconditional writes with higher timestamps (`dynamo.features.conditional_writes.rules.proposals`).
 
-A conditional write takes the *place* directly behind the version that it replaces, and so comes
-before all plain writes with higher stamps (`dynamo.features.conditional_writes.rules.proposals`).
+Mutable metadata. Tags, ACLs and locks (`Version.notes`) can change while the file is overwritten.
+Such an update gets a new dot but keeps the version's timestamp, so it never wins over a newer
+version. Writes at the same position are revisions of one version, and a merge joins their metadata.
 
-Clients may change the *notes* of a stored version, such as its tags, while others replace the
-version. Such a change is a write with a dot of its own, but with the stamp of the version that it
-changes. So it never wins against a newer version. Writes with the same place are *states* of one
-version, and a merge joins their notes.
-
-A version can be deleted alone in the same way (`Version.removal`). Somebody may lock it at the same
-moment, so the removal names the locks that its sender has seen. If the notes have a newer one, the
-version stays, in whatever order the replicas learn of both.
+Deleting a single version is a revision too (`Version.removal`). It lists the object locks that its
+sender saw. A newer lock keeps the version alive, in whichever order replicas receive the two.
 """
 
 from __future__ import annotations
@@ -51,8 +45,7 @@ from dynamo.kernel.model.formats.metadata import AUTHOR_META
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 Context = Mapping[str, int]
-"""Causal context. It maps an actor to a counter, and says that all writes of the actor up to this
-counter are known."""
+"""A version vector. It covers each actor's writes up to and including its counter."""
 
 RecordId = tuple[bytes, bytes]
 """The bucket id and the key under which a record is stored."""
@@ -62,54 +55,52 @@ CONTEXT_LONG = 16
 tombstones."""
 
 WRITE_BYTES = 12
-"""Length of the random id of a write without a retry key."""
+"""Length of the random id of a write without an idempotency key."""
 
 RETRY_KEY_BYTES = 16
-"""Length of a write id that was made from a retry key."""
+"""Length of a write id that is derived from an idempotency key."""
 
 RETRIED_MS = 15 * 60 * 1000
-"""Time for which a record remembers a replaced write with a retry key, in milliseconds."""
+"""How long a record remembers a superseded write that had an idempotency key."""
 
 REPLACED_MAX = 32
-"""Number of replaced writes with retry keys that a record remembers. The oldest are forgotten
-first. As many marks are remembered besides."""
+"""The limit on superseded writes in `Record.replaced`; the oldest are evicted. Deduplication tags
+and rejection ids together have a separate limit of the same size."""
 
 DECIDED = "if/decided"
-"""The entry of a context that has the ballot of the last conditional write."""
+"""The context entry that holds the Paxos ballot of the last conditional write."""
 
 REPLACED_IF_DECIDED_MAX = 128
-"""The number in place of `REPLACED_MAX` for a file that has had a conditional write. So the retry
-of such a write gets a certain answer even if the file is a lease that is renewed every second."""
+"""Replaces `REPLACED_MAX` once a file has had a conditional write, so that a retry gets a definite
+result even for a lease that is renewed every second."""
 
 REFUSAL_BYTES = 10
-"""Length of the id of a request whose condition did not hold
-(`dynamo.features.conditional_writes.rules.proposals`), and of the other *marks* in
-`Record.replaced` that stand for no write: those of replaced twins."""
+"""Length of the entries in `Record.replaced` that are not stored writes: ids of rejected
+conditional requests, and deduplication tags. Only the length tells them from write ids."""
 
 
 Position = tuple[int, str, int]
-"""The place of a version in the history of its file: the stamp and the ETag of a plain write, and
-0 or the ballot of a conditional write that follows it."""
+"""A version's position in LWW order: the timestamp and ETag of an unconditional write, then 0 for
+that write or the ballot of a conditional write that follows it."""
 
 _BEFORE_ALL: Position = (-1, "", 0)
 
 
 _NEVER = (-1, "")
-"""Stands for the state of a lock that a version never had."""
+"""The timestamp and value of a lock that was never set."""
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A write of a key, named by its dot `actor` and `counter`.
+    """One write of a key, identified by the dot (`actor`, `counter`).
 
-    Until it has a dot, it is a *draft*. Its content is either in `body`, or in chunks that are
-    stored elsewhere.
+    A version without a dot is a *draft*. Its content is inline in `body`, or stored in chunks.
     """
 
     actor: str
     counter: int
     stamp: int
-    """Hybrid clock reading of the write (`dynamo.kernel.model.hybrid_clock`). A draft has one only
-    if it changes a stored version, whose stamp that is."""
+    """The hybrid logical clock timestamp. In a draft it is 0, unless the draft revises a stored
+    version and keeps its timestamp."""
 
     write: bytes
     """Id of the client's request. If a client retries a write through another coordinator, two
@@ -130,7 +121,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Digests of the chunks, in order."""
 
     deleted: bool = False
-    """True for a delete in a bucket that keeps only the latest version."""
+    """True for a delete in a last-write-wins bucket."""
 
     stripped: bool = False
     """True if the content was left out (`strip`), or is stored apart from the record
@@ -140,19 +131,19 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Length of each chunk, if several of them are shorter than `chunk_size`."""
 
     notes: Documents = ()
-    """Metadata that clients may change later."""
+    """Mutable metadata, such as tags and object locks."""
 
     follows: Position | None = None
-    """The place of a conditional version. None for a plain one, whose stamp gives it its place."""
+    """The position of a conditional write. None if the timestamp determines the position."""
 
     twin: bytes = b""
-    """The mark that this version shares with its twins. It is empty without a retry key, and where
-    only the latest version is kept."""
+    """The deduplication tag, shared by duplicates of a retried write. Empty without an idempotency
+    key, and under last-write-wins."""
 
     coded: bool = False
-    """True if fragments keep the content (`dynamo.kernel.model.formats.fragments`). A node with
-    this version then needs none of its chunks. Each owner sets it for itself, so it is no part of
-    a fingerprint. It is never taken back, and holds only under the key where it was set."""
+    """True if the content is erasure-coded, so that this replica needs no chunks. Each owner sets
+    the flag locally, so Merkle fingerprints exclude it. It is never cleared, and is valid only for
+    the key under which it was set (`dynamo.kernel.model.formats.fragments`)."""
 
     def named(self, actor: str, counter: int, stamp: int, twin: bytes = b"") -> Version:
         """Return this draft with the dot `actor` and `counter`, and with `stamp` if it has none."""
@@ -166,17 +157,17 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_readable(self) -> bool:
-        """Return False if this stands for a version in an `UNREADABLE` record."""
+        """Return False for the placeholder version in `UNREADABLE`."""
         return bool(self.actor)
 
     @property
     def place(self) -> Position:
-        """Return the place in the file's history, which all states of the version share."""
+        """Return the position in LWW order, which all revisions of the version share."""
         return self.follows or (self.stamp, self.etag, 0)
 
     @property
     def is_settled(self) -> bool:
-        """Return True if the version is deleted, and no node has anything older."""
+        """Return True if this is a delete, and no node still stores an older version."""
         return self.deleted and any(note.name == SETTLED for note in self.notes)
 
     @property
@@ -196,17 +187,15 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return msgspec.structs.replace(self, body=b"", chunks=(), sizes=(), stripped=True)
 
     def change(self, write: bytes, notes: Documents) -> Version:
-        """Return the write that adds `notes` to this version, or newer states of its notes."""
+        """Return a draft that updates the mutable metadata of this version."""
         notes = join_documents(self.notes, notes)
         return msgspec.structs.replace(self, actor="", counter=0, write=write, notes=notes)
 
     def removal(self, write: bytes, stamp: int) -> Version:
-        """Return the write that deletes this version, but no newer one.
+        """Return a draft that deletes this version, but no newer one.
 
-        If somebody has changed a lock of the version since it was read, it is not deleted.
-
-        This is for buckets that keep only the latest version. Elsewhere a delete with a context
-        does the same.
+        It has no effect if an object lock has changed since the version was read. This is for
+        last-write-wins buckets; elsewhere a delete with a causal context does the same.
         """
         seen = [
             Document(f"{REMOVED} {note.name}", note.stamp, note.text)
@@ -224,10 +213,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         )
 
     def spans(self, start: int, stop: int) -> list[tuple[int, int, int]]:
-        """Return the chunks that contain the bytes from `start` up to `stop`.
-
-        Each has its number, and the part of it that is needed: from which byte up to which.
-        """
+        """Map a byte range of the content to (chunk index, start, stop) within each chunk."""
         if start >= stop:
             return []
         # A loop over hundreds of thousands of chunks would take half a second.
@@ -251,26 +237,26 @@ def make_draft(*, write: bytes, size: int, etag: str, stamp: int = 0, **fields: 
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """All that is known about one key.
+    """The versions and causal history of one key.
 
-    The fields are sorted, so that equal records are equal bytes.
+    The fields are sorted, so that equal records have the same encoding.
     """
 
     context: dict[str, int] = {}
-    """The causal history, including versions that are gone."""
+    """The version vector, which also covers superseded versions."""
 
     versions: tuple[Version, ...] = ()
-    """The versions that no write has replaced."""
+    """The versions that no write has superseded."""
 
     replaced: dict[bytes, int] = {}
-    """Ids of replaced writes that had a retry key, and marks, each with its stamp."""
+    """Timestamps of superseded idempotent writes, deduplication tags and rejections, by id."""
 
     def siblings(self) -> tuple[Version, ...]:
         """Return the concurrent versions that a client should see, newest first.
 
         If one retried write became several versions, only the newest of them is returned.
         """
-        if len(self.versions) == 1:  # This is the usual case, and so it has to be quick.
+        if len(self.versions) == 1:  # Fast path.
             return () if self.versions[0].deleted else self.versions
         shown: dict[bytes, Version] = {}
         for version in self.versions:
@@ -289,7 +275,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.has_history()
 
     def is_purgeable(self) -> bool:
-        """Return True if part of this record can go once no node holds older data.
+        """Return True if garbage collection can remove something once no node has older data.
 
         That is a whole tombstone, or the entries of a long context that no version needs.
         """
@@ -306,65 +292,58 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return Record(context, self.versions, self.replaced)
 
     def settled(self) -> Record:
-        """Return this tombstone with the note that nothing older is left of its file."""
+        """Return this tombstone, flagged to say that no node still stores an older version."""
         note = (Document(SETTLED, 0, "true"),)
         replace = msgspec.structs.replace
         versions = [replace(v, notes=join_documents(v.notes, note)) for v in self.versions]
         return Record(self.context, tuple(versions), self.replaced)
 
     def version_of(self, write: bytes) -> Version | None:
-        """Return the version that a write became, without its content.
-
-        None if it is not among these.
-        """
+        """Return the version with this write id, without content, or None."""
         for version in self.versions:
             if version.write == write:
                 return version.strip()
         return None
 
     def has_write(self, write: bytes) -> bool:
-        """Return True if the record knows this write, even if it was replaced.
-
-        `write` is an id with a retry key.
-        """
+        """Return True if the record has seen this idempotent write, even if it was superseded."""
         return write in self.replaced or any(v.write == write for v in self.versions)
 
     def may_have_forgotten(self, stamp: int, remembered: int = REPLACED_MAX) -> bool:
-        """Return True if so many writes came after `stamp` that one of them may be forgotten.
+        """Return True if a write after `stamp` may have been evicted from `replaced`.
 
-        `remembered` is the number of the newest writes that all nodes have kept.
+        `remembered` is the number of recent writes that every node retains.
         """
         stamps = [made for write, made in self.replaced.items() if len(write) != REFUSAL_BYTES]
         return sum(made > stamp for made in stamps) >= remembered
 
     def newest_repeatable(self) -> int:
-        """Return the highest stamp of the writes with retry keys that this record knows, or 0.
+        """Return the newest timestamp of any write with an idempotency key, or 0.
 
-        Without the record, another try of such a write could bring back or delete a file.
+        If the record were purged, a retry of that write could resurrect or delete the file.
         """
         stored = [v.stamp for v in self.versions if len(v.write) == RETRY_KEY_BYTES]
         return max([*self.replaced.values(), *stored], default=0)
 
     def newest_stamp(self) -> int:
-        """Return the highest stamp that the record knows, or 0.
+        """Return the newest timestamp in the record, or 0.
 
-        A delete leaves none if it had no retry key, unless the bucket keeps only the latest
-        version.
+        A delete leaves a timestamp only with an idempotency key, or under last-write-wins.
         """
         return max([*self.replaced.values(), *(v.stamp for v in self.versions)], default=0)
 
     def has_history(self) -> bool:
-        """Return True if the key was ever written, or deleted with a retry key."""
+        """Return True if the key was ever written, or deleted with an idempotency key."""
         return bool(self.context or self.replaced)
 
     def strip(self) -> Record:
         """Return the record without the content of its versions."""
-        if len(self.versions) == 1:  # This is the usual case, and so it has to be quick.
+        if len(self.versions) == 1:  # Fast path.
             return Record(self.context, (self.versions[0].strip(),), self.replaced)
         return Record(self.context, tuple([v.strip() for v in self.versions]), self.replaced)
 
     def has_same_versions(self, other: Record) -> bool:
-        """Return True if contexts, dots, notes and replaced writes are equal."""
+        """Return True if contexts, dots, mutable metadata and superseded writes are equal."""
         if self.context != other.context or len(self.versions) != len(other.versions):
             return False
         if self.replaced != other.replaced:
@@ -389,19 +368,17 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         write: bytes = b"",
         author: str = "",
     ) -> Record:
-        """Return the record after one write.
+        """Return the record after one write, or unchanged if it has already seen that write.
 
-        `draft` is the new content, None for a delete. `context` is what the client had seen. None
-        stands for all that is held here, and `{}` for nothing, as in a create. `write` is the id of
-        a delete that has a retry key. With `latest`, a delete is a version, and has the `author`.
+        `draft` is the new content, None for a delete. `context` is the client's causal context:
+        None supersedes every local version, and `{}` none. `write` is the id of a delete with an
+        idempotency key. With `latest`, a delete is stored as a version, with its `author`.
 
-        The new dot belongs to `actor`. Its counter is `counter` if one was reserved. Otherwise it
-        is higher than `min_counter` and than the actor's counter in the context.
+        The new dot belongs to `actor`. It uses `counter` if one was reserved, and otherwise the
+        next one above both `min_counter` and the actor's counter in the context.
 
-        The new context entry also claims all lower counters of the actor. So the caller must make
-        sure that no other node holds a version of this key with such a dot that is missing here.
-
-        If the record knows this write already, it is returned unchanged.
+        The new context entry also covers the actor's lower counters. The caller must ensure that no
+        other node has a version of this key with such a dot that is missing here.
         """
         write = write if draft is None else draft.write
         if write and self.has_write(write):
@@ -437,7 +414,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return _record(join_contexts(self.context, seen), kept, self.versions, self.replaced)
 
     def merge(self, other: Record, *, latest: bool = False) -> Record:
-        """Return the record that knows all that either of the two records knows."""
+        """Return the join of two replicas' records."""
         if not self.has_history() and len(other.versions) < 2 > len(other.context):
             return other  # The key's first write, a frequent case that needs no merging.
         # If content was left out here, `other` may have it.
@@ -460,8 +437,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         before = [*self.versions, *other.versions]
         if latest:
             if self.versions and other.versions:
-                # Here a context may cover newer versions. Only a tombstone from the time when the
-                # bucket kept siblings says by its context what was deleted.
+                # Under LWW a context may cover newer versions. Only a tombstone from before the
+                # bucket switched to LWW deletes by its context.
                 kept = [_fuller(mine, theirs, dot) for dot in {**mine, **theirs}]
                 if DECIDED in union:
                     kept = [v for v in kept if not (self._has_passed(v) or other._has_passed(v))]
@@ -471,21 +448,21 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return _record(union, kept, before, self.replaced, other.replaced)
 
     def merge_own(self, other: Record, *, may_be_latest: bool) -> Record:
-        """Merge two records of the same node, which cannot be sure of their bucket's rule.
+        """Merge two local records when the bucket's conflict policy may be unknown.
 
-        The rule for siblings spares all concurrent versions, so it comes first. But where only the
-        latest version is kept, a record may cover one that no client has replaced, such as another
-        try of the same write. By that rule, both records could lose their version.
+        The sibling merge is tried first, because it preserves all concurrent versions. Under LWW,
+        however, each record may cover the other's version without a client having superseded it, as
+        with two attempts of one write. The sibling merge would then drop both.
         """
         merged = self.merge(other)
         return self.merge(other, latest=True) if may_be_latest and not merged.versions else merged
 
     def _has_passed(self, plain: Version) -> bool:
-        """Return True if a node of 0.3.0 has dropped a newer plain version for a conditional one.
+        """Return True if a 0.3.0 node dropped this newer version in favour of a conditional one.
 
-        It does so with all tries of a write that a conditional version follows, and would never
-        agree with a node that keeps one. In the records of later releases, all that was replaced is
-        older than what stays. So there this changes nothing.
+        That release drops all attempts of a write that a conditional version follows, and would
+        never converge with a replica that keeps one. In later releases superseded versions are
+        always older than the surviving one, so this is False for their records.
         """
         is_dropped = not plain.follows and self.replaced.get(plain.write, -1) >= plain.stamp
         return is_dropped and any(v.follows and v.place < plain.place for v in self.versions)
@@ -495,14 +472,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.has_history() and self.merge(other, latest=latest).has_same_versions(self)
 
     def newest(self) -> Record:
-        """Return the record with only the version of the highest stamp."""
+        """Return the record with only the version that wins under last-write-wins."""
         if len(self.versions) < 2:
             return self
         best = _latest_of(self.versions)
         return _record(dict(self.context), [best], self.versions, self.replaced, latest=True)
 
     def chunk_lists(self) -> list[tuple[bytes, ...]]:
-        """Return the chunks of each version that needs any on the disk of its record."""
+        """Return the chunk digests of each version that is neither inline nor erasure-coded."""
         return [v.chunks for v in self.versions if v.chunks and not v.coded]
 
     def chunk_digests(self) -> set[bytes]:
@@ -510,14 +487,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         for version in self.versions:
             if version.chunks:
                 return {digest for chunks in self.chunk_lists() for digest in chunks}
-        return set()  # This is the usual case, and so it has to be quick.
+        return set()  # Fast path.
 
 
 EMPTY = Record()
 """The record of a key that was never written."""
 
 UNREADABLE = Record({}, (Version("", 0, 0, b"", 0, ""),))
-"""Stands in listings for the record of a key that too few owners can read."""
+"""The placeholder in listings for a record that too few replicas can read."""
 
 
 def join_contexts(a: Context, b: Context) -> dict[str, int]:
@@ -530,7 +507,7 @@ def join_contexts(a: Context, b: Context) -> dict[str, int]:
 
 
 def _twin_mark(write: bytes, seen: Context) -> bytes:
-    """Return the mark of the tries of a write that replace the versions in `seen`."""
+    """Return the deduplication tag for attempts of a write with the causal context `seen`."""
     if len(write) != RETRY_KEY_BYTES:
         return b""
     said = msgspec.msgpack.encode(sorted(seen.items()))
@@ -538,16 +515,16 @@ def _twin_mark(write: bytes, seen: Context) -> bytes:
 
 
 def _latest_of(versions: Sequence[Version]) -> Version:
-    """Return the version with the highest stamp, with the notes of all its states."""
+    """Return the last-write-wins winner, with the merged metadata of its revisions."""
     if len(versions) == 1:
         return versions[0]
     return _with_all_notes(max(versions, key=lambda v: v.order), versions)
 
 
 def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
-    """Return `best` with the notes of all its states among `versions`.
+    """Return `best` with the merged metadata of its revisions in `versions`.
 
-    If one of the states is deleted, so is the result, unless a lock protects it from that.
+    If any revision is a delete, so is the result, unless a newer object lock protects it.
     """
     others = [v for v in versions if v.notes != best.notes and v.place == best.place]
     if not others:
@@ -555,7 +532,7 @@ def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
     notes = join_documents(best.notes, *(version.notes for version in others))
     live = [version for version in (best, *others) if not version.deleted]
     if live and not _is_removed(notes):
-        # If `best` is deleted, it has no content, so another state takes its place.
+        # A deleted `best` has no content, so a live revision replaces it.
         best = max(live, key=lambda v: (v.order, not v.stripped))
         return msgspec.structs.replace(best, notes=notes)
     return msgspec.structs.replace(
@@ -575,7 +552,7 @@ def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
 
 
 def _is_removed(notes: Documents) -> bool:
-    """Return True if a version with these notes was deleted by somebody who knew all its locks."""
+    """Return True if the metadata records a delete whose sender had seen every object lock."""
     known = {note.name: (note.stamp, note.text) for note in notes}
     return REMOVED in known and all(
         known.get(name, _NEVER) <= known.get(f"{REMOVED} {name}", _NEVER) for name in LOCKS
@@ -587,7 +564,7 @@ def _fuller(
     theirs: dict[tuple[str, int], Version],
     dot: tuple[str, int],
 ) -> Version:
-    """Return the copy of a version that has its content, or that is settled, if there is one."""
+    """Choose between two replicas of a version, preferring one with content or `is_settled`."""
     version = mine.get(dot)
     if version is None or (dot in theirs and (version.stripped or theirs[dot].is_settled)):
         return theirs[dot]
@@ -601,16 +578,16 @@ def _record(
     *replaced: Mapping[bytes, int],
     latest: bool = False,
 ) -> Record:
-    """Return a record of `versions` that remembers replaced writes with retry keys.
+    """Build a record of `versions`, and update its history of superseded idempotent writes.
 
-    `before` are all versions held before the change, and `replaced` what was remembered then. The
-    twins of replaced versions are dropped. With `latest` the order of the versions alone decides.
+    `before` and `replaced` are the versions and the history before the change. Duplicates of
+    superseded versions are dropped, except with `latest`, where only LWW order counts.
     """
     versions.sort(key=_dot)
     if len(context) > 1:
         context = dict(sorted(context.items()))
     repeatable = [v for v in before if len(v.write) == RETRY_KEY_BYTES]
-    # This is the usual case, because few writes have a retry key.
+    # Fast path: few writes have an idempotency key.
     if not repeatable and not any(replaced):
         return Record(context, tuple(versions))
     gone: dict[bytes, int] = {}
@@ -629,21 +606,21 @@ def _record(
 
 
 def _remember(gone: dict[bytes, int], before: list[Version], left: list[Version]) -> None:
-    """Add those of the versions `before` that are not `left` to the replaced writes in `gone`."""
+    """Add the write ids and deduplication tags of the dropped versions to `gone`."""
     there = {_dot(version) for version in left}
     for version in before:
         if _dot(version) not in there:
             for name in filter(None, (version.write, version.twin)):
-                # Each try has its own stamp. Keep the highest, whatever the order of merges.
+                # Attempts differ in timestamp. The maximum is independent of the merge order.
                 gone[name] = max(version.stamp, gone.get(name, 0))
 
 
 def _newest(replaced: dict[bytes, int], most: int) -> dict[bytes, int]:
-    """Return the replaced writes that are new enough to be remembered, `most` stored ones."""
+    """Evict expired entries from the history, and keep at most `most` stored writes."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
     found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))
     if len(found) > REPLACED_MAX:
-        # Marks must not take the room of writes.
+        # Deduplication tags and rejection ids must not evict writes.
         marks = [item for item in found if len(item[0]) == REFUSAL_BYTES]
         stored = [item for item in found if len(item[0]) != REFUSAL_BYTES]
         forgotten = {*marks[:-REPLACED_MAX], *stored[:-most]}
