@@ -147,10 +147,11 @@ def _decide_for_guest(
     action, is_restricted = ACTIONS[access.action], rules.block.restrict_public_buckets
     if is_imported(table, access.key_id):
         # In MinIO, public access is for anonymous clients only.
-        named = rules.policy and rules.policy.naming(access.key_id).find(_question(access, "one"))
-        if named is None or (is_restricted and rules.has_public_policy):
+        if rules.policy is None or (is_restricted and rules.has_public_policy):
             return _NO_PERMISSION
-        allowing = named
+        allowing = rules.policy.naming(access.key_id).find(_question(access, "one"))
+        if allowing is None:
+            return _NO_PERMISSION
     if allowing is not None and not (is_restricted and rules.has_public_policy):
         return Decision(True, f"{allowing.label} of the bucket policy")
     if not is_restricted and table.is_public(access.bucket, action.need):
