@@ -36,7 +36,8 @@ FILENAMES_MAX = 10
 places a small form would fill the memory."""
 
 _HEADERS = re.compile(
-    r"cache-control|content-(?:disposition|encoding|language|type)|expires|x-minio-.+"
+    r"cache-control|content-(?:disposition|encoding|language|md5|type)|expires"
+    r"|if-(?:none-)?match|x-minio-.+"
     r"|x-amz-(?!algorithm|content-sha256|credential|date|security-token|signature).+"
 )
 """Matches the fields that have the meaning of a header."""

@@ -635,6 +635,17 @@ def test_a_field_has_the_name_of_the_file_a_few_times_only(users: Users) -> None
         assert users.ask("", "POST", bucket, body, {"Content-Type": kind}).error == error
 
 
+def test_a_form_honours_a_digest_and_a_condition_in_its_fields(users: Users) -> None:
+    bucket = users.make_bucket()
+    for field, value, error in (
+        ("Content-MD5", b"A" * 22 + b"==", (400, "BadDigest")),
+        ("Content-MD5", b"ndTkYSaMgDT1yFZOFVxnpg==", (204, "")),
+        ("If-None-Match", b"*", (412, "PreconditionFailed")),
+    ):
+        body, kind = multipart(("key", b"k", None), (field, value, None), ("file", b"x", "a"))
+        assert users.ask("main", "POST", bucket, body, {"Content-Type": kind}).error == error
+
+
 def test_a_form_chooses_its_answer(users: Users) -> None:
     bucket = users.make_bucket(x_amz_acl="public-read-write")
     form = FormOf(users, bucket)
