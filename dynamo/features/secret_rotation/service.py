@@ -169,9 +169,9 @@ class SecretChanges:
         replies = await self.ask_all(without)
         if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
             raise _refusal(
-                f"There is no answer from {spoken_names(silent)}, so nothing was changed. Wait "
-                "until all nodes are up, or exclude one that is down, with --without NODE. It "
-                "then needs the new secret by hand."
+                f"There is no answer from {spoken_names(silent)}, so nothing was changed. Try "
+                "again when all nodes are up. If `dynamo status` shows one as down, you can "
+                "exclude it with --without NODE. It then needs the new secret by hand."
             )
         own = self.own.describe()
         for name, reply in replies.items():
