@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.features.backup.engine import repository
 from tests.features.backup.test_make import LARGE, pass_days, pieces
@@ -105,6 +106,40 @@ def test_the_leftovers_of_a_failed_run_are_collected(old, monkeypatch, next_size
     old.s3.put("next", bytes(next_size))
     assert old.counts("make dir")["freed"] >= 140_000
     assert old.counts("check dir")["snapshots"] == 2
+
+
+@pytest.mark.parametrize("count", [1, 2], ids=["one", "all"])
+def test_the_blobs_of_missing_snapshots_stay_until_they_are_given_up(old, count):
+    for day in range(2):
+        old.s3.put("dump", LARGE[day:])
+        run_daily(old, 1)
+    old.s3.put("dump", b"new")
+    before = set(pieces())
+    for snapshot in snapshots()[:count]:
+        snapshot.unlink()
+    Path("dir/dirty").touch()  # As after a failed run.
+    assert "`dynamo backup prune dir`" in old.run("make dir").stderr
+    old.run("make dir --keep 1s --yes", 1)
+    assert f"lacks {count} snapshot" in old.run("prune dir", 2).stderr
+    assert before <= set(pieces())
+    old.run("prune dir --yes")
+    assert before - set(pieces())
+    assert "warnings" not in old.counts("make dir")
+    old.run("check dir")
+
+
+def test_as_of_finds_a_snapshot_that_was_misdated_after_a_clock_jump(old):
+    old.s3.put("a", b"stale")
+    run_daily(old, 1)
+    with repository.open_to_write(Path("dir"), lambda _: "open sesame") as folder:
+        first = folder.read_newest()
+        ahead_ms = first.time_ms + 400 * 86_400_000
+        ahead = replace(first, time_ms=ahead_ms, catalog=replace(first.catalog, now_ms=ahead_ms))
+        folder.write_state(ahead, is_finished=True)
+    old.s3.put("a", b"latest")
+    run_daily(old, 1)
+    assert "in the future" in old.run(f"restore dir {BUCKET} --as copy --as-of 1h").stderr
+    assert old.s3.ask("GET", "/copy/a").body == b"latest"
 
 
 def test_prune_frees_a_full_disk_after_confirmation(old, monkeypatch):

@@ -19,7 +19,7 @@ from dynamo.features.backup.commands.restore import restore
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import find_faults, read_pieces
 from dynamo.features.backup.engine.progress import BackupProgress, Warnings, name_time, say
-from dynamo.features.backup.engine.prune import PrunePlan, Pruner
+from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
 from dynamo.features.backup.engine.repository import (
     STATES,
     BackupFolder,
@@ -157,6 +157,9 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
         return not is_dry_run
 
     with open_to_prune(path, ask_passphrase) as folder:
+        if not is_dry_run and (missing := folder.list_missing(folder.list_states())):
+            confirm(f"{describe_missing(folder, missing)} Delete their data permanently?", yes)
+            folder.delete_states(missing)
         newest, pruner = folder.read_newest(), Pruner(folder, int(session.timing.wall() * 1000))
         usual_ms = KEEP_MS if newest is None else newest.keep_ms
         pruner.prune(keep * 1000 if keep else usual_ms, usual_ms, approve)

@@ -31,7 +31,7 @@ from dynamo.features.backup.engine.progress import (
     name_time,
     say,
 )
-from dynamo.features.backup.engine.prune import PrunePlan, Pruner
+from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
 from dynamo.features.backup.engine.repository import DISK_FULL, STATES, BackupFolder, open_to_write
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.backup.rules.snapshots import BackupState, name_state
@@ -152,7 +152,9 @@ class _Job:
 
     def _check_setup(self) -> None:
         path, times = self.folder.path.resolve(), self.folder.list_states()
-        if not times:
+        if missing := self.folder.list_missing(times):
+            self.warnings.add(describe_missing(self.folder, missing))
+        elif not times:
             say(f"This is the first backup in {self.folder.path}. Store its passphrase elsewhere.")
         for parent in path.parents:
             if any(os.path.exists(parent / name) for name in _NODE_FILES):
@@ -165,7 +167,8 @@ class _Job:
             self.warnings.add(
                 f"The snapshots from {name_state(future[0])} on are dated in the future, and so is "
                 "this one. Check the clocks of this machine and the cluster. If they are right, "
-                f"delete those files from {path / STATES}, and run the command again."
+                f"delete those files from {path / STATES}, run this command again, and then "
+                "`dynamo backup prune`."
             )
 
     def _save(self) -> BackupState:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
 from dynamo.features.backup.engine.restore_access import warn
 from dynamo.features.backup.engine.snapshots import Snapshots
 from dynamo.features.backup.rules.snapshots import BackupState
+from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.text.phrases import names, spoken_count
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import read_moment
@@ -184,6 +186,22 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
         raise Failure(" ".join(["The restore is incomplete.", *left]))
 
 
+def _find_misdated(
+    folder: BackupFolder, times: list[int], last_ms: int, now: float
+) -> Iterator[int]:
+    """Yield the snapshots that are dated in the future, but were made by `last_ms`.
+
+    Dates must increase, so one run with a wrong clock misdates all later snapshots too.
+    """
+    future_ms = (now + CLOCK_SKEW_S) * 1000
+    if last_ms <= future_ms < times[-1]:
+        say("Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them.")
+        for time_ms in (each for each in times if each > future_ms):
+            with suppress(PieceDamaged):
+                if folder.read_state(time_ms).catalog.now_ms <= last_ms:
+                    yield time_ms
+
+
 def _choose_state(
     folder: BackupFolder, as_of: str | None, options: RestoreOptions, now: float
 ) -> BackupState:
@@ -196,6 +214,7 @@ def _choose_state(
             last_ms = read_moment(as_of, now, is_local=True)[1]
         except (ValueError, OverflowError) as error:
             raise Failure(f"--as-of {as_of[:60]!r} {error}.", WRONG_USE) from None
+        last_ms = max([last_ms, *_find_misdated(folder, times, last_ms, now)])
         if last_ms < times[0]:
             raise Failure(f"The oldest snapshot is from {name_time(times[0], now)}.", NOT_THERE)
         times = [time_ms for time_ms in times if time_ms <= last_ms]

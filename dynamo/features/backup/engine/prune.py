@@ -5,6 +5,7 @@ The caller holds the writers' lock, so no backup starts to reference a blob in b
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, suppress
 from typing import NamedTuple
@@ -15,11 +16,11 @@ from dynamo.client.failure import TRY_LATER, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
 from dynamo.features.backup.engine.progress import Warnings, name_time, say
-from dynamo.features.backup.engine.repository import BackupFolder, PieceDamaged
+from dynamo.features.backup.engine.repository import STATES, BackupFolder, PieceDamaged
 from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
-from dynamo.features.backup.rules.snapshots import BackupState
+from dynamo.features.backup.rules.snapshots import BackupState, name_state
 from dynamo.text.phrases import spoken_count, spoken_size, spoken_time
 
 
@@ -48,13 +49,14 @@ class Pruner:
 
     def collect_garbage(self) -> None:
         """Delete the blobs that no snapshot references, and the checkpoint of a failed run."""
+        times = self._list_all()
         with closing(_References(self.folder)) as references:
-            references.keep(self.folder.list_states())
+            references.keep(times)
             self._sweep((), references)
 
     def prune(self, keep_ms: int, usual_keep_ms: int, approve: Callable[[PrunePlan], bool]) -> None:
         """Delete the expired snapshots, if `approve` agrees. Then also collect garbage."""
-        times = self.folder.list_states()
+        times = self._list_all()
         incomplete = {each for each in times if not self._is_complete(each)}
         expired = retention.find_expired(times, keep_ms, self.now_ms, incomplete)
         if not expired:
@@ -74,6 +76,16 @@ class Pruner:
             )
             if approve(PrunePlan(summary, f"{timing} {loss}".strip())):
                 self._sweep(expired, references)
+
+    def _list_all(self) -> list[int]:
+        """Return all snapshots. A missing one may come back, so its blobs are not garbage."""
+        times = self.folder.list_states()
+        if missing := self.folder.list_missing(times):
+            raise Failure(
+                f"Nothing was pruned. {describe_missing(self.folder, missing)} Put the files back, "
+                f"or give them up with `dynamo backup prune {shlex.quote(str(self.folder.path))}`."
+            )
+        return times
 
     def _is_complete(self, time_ms: int) -> bool:
         try:
@@ -100,6 +112,12 @@ class Pruner:
             say(f"Pruned {spoken_count(len(expired), 'snapshot')}, freeing {spoken_size(freed)}.")
         elif freed:
             say(f"Deleted {spoken_size(freed)} that failed runs had left behind.")
+
+
+def describe_missing(folder: BackupFolder, missing: Collection[int]) -> str:
+    """Return a sentence about snapshots that have disappeared without being pruned."""
+    count = spoken_count(len(missing), "snapshot")
+    return f"{folder.path / STATES} lacks {count}, up to {name_state(max(missing))}."
 
 
 class _References:

@@ -28,6 +28,9 @@ HEADERS = ("backup.json", "backup.json.copy")
 PIECES, STATES, DAMAGED, TEMPORARY = "pieces", "states", "damaged", "tmp"
 WRITERS, READERS = "writers.lock", "readers.lock"
 UNFINISHED, DIRTY = "unfinished", "dirty"
+EXPECTED = "expected"
+"""A directory with an empty file for each snapshot that has not been pruned."""
+
 DROPPED = ".dropped"
 """The suffix of a snapshot that release 0.4 was pruning when it was interrupted."""
 
@@ -139,8 +142,17 @@ class BackupFolder:
 
     def list_states(self) -> list[int]:
         """Return the times of all snapshots, the oldest first."""
-        times = map(time_of_state, _list(self.path / STATES))
-        return sorted(time_ms for time_ms in times if time_ms is not None)
+        return _list_times(self.path / STATES)
+
+    def list_missing(self, present: Iterable[int]) -> list[int]:
+        """Return the times of the snapshots that have disappeared without being pruned."""
+        return sorted({*_list_times(self.path / EXPECTED)}.difference(present))
+
+    def _expect_present(self) -> None:
+        expected = self.path / EXPECTED
+        expected.mkdir(exist_ok=True)
+        for time_ms in set(self.list_states()).difference(_list_times(expected)):
+            (expected / name_state(time_ms)).touch()
 
     def read_state(self, time_ms: int) -> BackupState:
         """Return a snapshot. Raises `PieceDamaged`."""
@@ -185,6 +197,7 @@ class BackupFolder:
             _write(self.path, self.path / name, sealed)
             _sync(self.path / STATES)
             _sync(self.path)
+            self._expect_present()
             if is_finished:
                 (self.path / UNFINISHED).unlink(missing_ok=True)
 
@@ -197,6 +210,7 @@ class BackupFolder:
         """Make the next run collect garbage, unless `mark_clean` follows."""
         with _writing(self.path):
             (self.path / DIRTY).touch()
+            self._expect_present()
 
     def mark_clean(self) -> None:
         """Record that there is no garbage to collect."""
@@ -211,7 +225,8 @@ class BackupFolder:
         with _writing(self.path):
             (self.path / UNFINISHED).unlink(missing_ok=True)
             for time_ms in times:
-                (self.path / STATES / name_state(time_ms)).unlink()
+                for directory in (EXPECTED, STATES):
+                    (self.path / directory / name_state(time_ms)).unlink(missing_ok=True)
             _sync(self.path / STATES)
             _sync(self.path)
 
@@ -370,6 +385,10 @@ def _list(folder: Path) -> list[str]:
         raise Failure(f"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
 
 
+def _list_times(folder: Path) -> list[int]:
+    return sorted(each for each in map(time_of_state, _list(folder)) if each is not None)
+
+
 def _read(file: Path) -> bytes:
     """Return the content of a file, or nothing if it is missing or the disk cannot read it."""
     try:
@@ -406,7 +425,7 @@ def _writing(root: Path) -> Iterator[None]:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             text = f"{error.filename or root} cannot be written: {error.strerror}."
-            raise Failure(f"{text} Earlier snapshots are intact.", ends_all=True) from None
+            raise Failure(f"{text} The remaining snapshots are intact.", ends_all=True) from None
         raise Failure(
             f"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
             "space, and run the command again. To delete old snapshots, use "
