@@ -173,14 +173,14 @@ $(DOCS_STAMP): $(NODE_STAMP)
 	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[docs]'
 	@touch $@
 
-# The clients need their own versions of the AWS libraries.
+# The clients need their own versions of the AWS libraries, and awscli an older docutils.
 # Restic comes from the system's packages. Only its file is taken, so this needs no rights.
 # MinIO, its client and Garage come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
 	$(BIN)/python -m venv --clear $(CLIENTS); \
-	sed -E '/^(boto3|botocore|s3transfer|python-dateutil)==/d' $(CONSTRAINTS) > $(CLIENTS)/constraints.txt; \
+	sed -E '/^(boto3|botocore|s3transfer|python-dateutil|docutils)==/d' $(CONSTRAINTS) > $(CLIENTS)/constraints.txt; \
 	$(CLIENTS)/bin/python $(INSTALL) --no-compile --constraint $(CLIENTS)/constraints.txt --editable '.[dev]' \
 		--requirement tests/clients/requirements.txt; \
 	if command -v npm >/dev/null; then \
