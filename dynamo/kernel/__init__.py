@@ -1,1 +1,1 @@
-"""The Dynamo of the paper. It knows no feature; docs/internals/architecture.md leads through it."""
+"""The system of the Dynamo paper. It imports no feature; see docs/internals/architecture.md."""

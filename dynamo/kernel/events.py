@@ -1,7 +1,7 @@
-"""Notices: sentences for the log and `/v1/events` about what happens in a cluster.
+"""Cluster events for the log and `/v1/events`.
 
-The functions here tell of data and buckets. `dynamo.kernel.membership.member_notices` tells of
-members, and `dynamo.ops` of changes of the ring and of problems.
+This module builds data and bucket events. Membership events come from
+`dynamo.kernel.membership.member_notices`, ring changes and health problems from `dynamo.ops`.
 """
 
 from __future__ import annotations
@@ -15,54 +15,49 @@ from dynamo.kernel.hosts import host_of
 from dynamo.text.phrases import spoken_count, spoken_time
 
 TOGETHER_S = 60.0
-"""Seconds in which the processes of a host tell of one thing."""
+"""Window in which identical events from one host's processes are deduplicated."""
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """A thing that happened to a node or to its data."""
+    """A cluster event that concerns one node or its data."""
 
     kind: str
-    """A stable word that clients can rely on, such as `died`."""
+    """Stable event type, such as `died`."""
 
     node: str
-    """Name of the node that it happened to."""
 
     text: str
-    """A sentence or two for people."""
 
     cause: str = ""
-    """A technical reason, which only the log has."""
+    """Technical detail, shown in the log only."""
 
     level: Literal["info", "warn", "error"] = "info"
-    """Level of the line in the log."""
 
     own: bool = False
-    """True if other nodes cannot know of it unless this node tells them."""
+    """True if only this node can observe the event, so it must report it to its peers."""
 
     quiet: bool = False
-    """True if only the log needs it."""
+    """True if the event is logged but not published to clients."""
 
     summary: str = ""
-    """The sentence for clients if hosts have several processes, many of which tell of one thing.
-    The log has the text of each."""
+    """Host-level text that clients see instead of `text` if hosts run several processes."""
 
 
 Tell = Callable[[Notice], object]
-"""A function that tells people of a notice."""
 
 
 def tell_nobody(notice: Notice) -> None:
-    """Do nothing with a notice."""
+    """Discard the event."""
 
 
 class NoticeReport(msgspec.Struct, frozen=True):
-    """A notice that a node reports to the others."""
+    """An event as it is published to peers."""
 
     number: int
-    """Position among the reports of one run of the node's process, from 1 on."""
+    """Sequence number, starting at 1 in each process."""
 
     at: float
-    """Time by the node's wall clock, in seconds since the epoch."""
+    """Unix time on the reporting node."""
 
     kind: str
     node: str
@@ -70,7 +65,6 @@ class NoticeReport(msgspec.Struct, frozen=True):
 
 
 def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
-    """Tell that a member got the writes that another node kept for it."""
     writes = "the write" if count == 1 else f"the {spoken_count(count, 'write')}"
     text = f"{target} has received {writes} that {holder} kept for it, in {spoken_time(seconds)}."
     summary = f"{host_of(target)} has received writes that {host_of(holder)} kept for it."
@@ -80,7 +74,6 @@ def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Not
 
 
 def copies_repaired(node: str, count: int, seconds: float) -> Notice:
-    """Tell that a node has replaced copies that were damaged or missing on its disk."""
     copies = spoken_count(count, "damaged copy", "damaged copies")
     good = "it with a good one" if count == 1 else "them with good ones"
     node = host_of(node)
@@ -89,24 +82,21 @@ def copies_repaired(node: str, count: int, seconds: float) -> Notice:
 
 
 def bucket_made(bucket: str, node: str) -> Notice:
-    """Tell that a client has made a bucket through this node."""
     return Notice("bucket_made", host_of(node), f"The bucket {bucket} was made.", own=True)
 
 
 def bucket_deleted(bucket: str, node: str) -> Notice:
-    """Tell that a client has deleted a bucket through this node."""
     text = f"The bucket {bucket} was deleted with all its files."
     return Notice("bucket_deleted", host_of(node), text, own=True)
 
 
 def bucket_undeleted(bucket: str, node: str) -> Notice:
-    """Report that a client has restored a deleted bucket through this node."""
     text = f"The deleted bucket {bucket} was restored."
     return Notice("bucket_undeleted", host_of(node), text, own=True)
 
 
 def bucket_purged(bucket: str, node: str, why: str, *, is_forced: bool = False) -> Notice:
-    """Report a purge. It `is_forced` if the node has cut the grace period short on its own."""
+    """Build the purge event. `is_forced` means that the node ended the grace period early."""
     text = f"The deleted bucket {bucket} was purged because {why}. It can no longer be restored."
     level: Literal["warn", "info"] = "warn" if is_forced else "info"
     return Notice("bucket_purged", host_of(node), text, level=level, own=True)

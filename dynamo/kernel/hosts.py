@@ -1,11 +1,10 @@
-"""Hosts: the machines that run the members of a ring.
+"""The mapping between hosts (machines) and ring members (their processes).
 
-A host runs one member for each of its processes. The first member has the name of the host, such as
-`n1`. The others are `n1/2`, `n1/3` and so on. No release allows a slash in `node.name`, so the name
-of a member tells its host, and a node of an earlier release is a host with one member.
+A host's primary member has the host's name, such as `n1`; the others are `n1/2`, `n1/3` and so on.
+No release allows a slash in `node.name`, so a member's name identifies its host.
 
-Wherever most members have to agree, a host has one vote, which its first member casts. So a host
-with many processes counts no more than another one, and a new count changes no majority.
+In majority decisions each host has one vote, cast by its primary member. Changing the number of
+processes therefore does not affect any majority.
 """
 
 from __future__ import annotations
@@ -13,39 +12,37 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 PROCESSES_MAX = 64
-"""The most members that a host may run."""
 
 _SEPARATOR = "/"
 
 
 def member_name(host: str, index: int) -> str:
-    """Return the name of the member that a host runs as its process `index`, counted from 0."""
+    """Return the member name of a host's process with this zero-based index."""
     return f"{host}{_SEPARATOR}{index + 1}" if index else host
 
 
 def host_of(member: str) -> str:
-    """Return the name of the host that runs a member."""
     return member.partition(_SEPARATOR)[0]
 
 
 def index_of(member: str) -> int:
-    """Return the index of a member among the processes of its host, counted from 0."""
+    """Return a member's zero-based process index within its host."""
     number = member.partition(_SEPARATOR)[2]
     return int(number) - 1 if number.isdecimal() else 0
 
 
 def spoken_member(member: str) -> str:
-    """Return the name of a member for people, who know only its host by name."""
+    """Return a member's display name: "n1" or "n1 (process 2)"."""
     return member if is_first(member) else spoken_process(member)
 
 
 def spoken_process(member: str) -> str:
-    """Return the words for a member of a host that has several, such as "n1 (process 2)"."""
+    """Return a display name that always includes the process number: "n1 (process 1)"."""
     return f"{host_of(member)} (process {index_of(member) + 1})"
 
 
 def is_first(member: str) -> bool:
-    """Return True if a member is the first one of its host, and so has the name of the host."""
+    """Return True if this is its host's primary member, which has the host's name."""
     return _SEPARATOR not in member
 
 
@@ -55,7 +52,7 @@ def belongs_to(member: str, name: str) -> bool:
 
 
 def hosts_of(members: Iterable[str]) -> list[str]:
-    """Return the hosts of members in the same order, each of them once."""
+    """Return the distinct hosts of these members, preserving order."""
     return list(dict.fromkeys(map(host_of, members)))
 
 
@@ -68,11 +65,10 @@ def by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
 
 
 def divide_partitions(partitions: int, count: int) -> list[int]:
-    """Return for each partition which of `count` processes keeps it, if their host has a copy.
+    """Return the index of the process that stores each partition on a host of `count` processes.
 
-    The processes get equally many. Each further one takes its partitions from the others, and
-    nothing else moves. The result is the same for all hosts. So a process mostly talks to one
-    process of each other host, in batches as large as those between single processes.
+    The split is even, and adding a process moves only the partitions that it takes over. All hosts
+    use the same mapping, so a process mostly talks to one process per host and batches stay large.
     """
     held = [list(range(partitions))]
     while len(held) < count:

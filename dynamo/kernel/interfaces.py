@@ -33,11 +33,11 @@ class MemberStatus:
 
     name: str
     api: str
-    """Address for clients."""
+    """Client API address."""
     cluster: str
-    """Address for other nodes."""
+    """Inter-node address."""
     zone: str
-    """Failure domain. Copies are spread over zones first."""
+    """Failure domain. Replicas are placed in distinct zones where possible."""
     weight: float
     """Share of the data, relative to other members."""
     liveness: Liveness
@@ -48,26 +48,26 @@ class MemberStatus:
     objects: int
     bytes: int
     hints: int
-    """Hints that the member keeps for others."""
+    """Number of hints that the member stores for other members."""
     last_heard: float | None = None
     """Seconds since this node last heard from the member, None if never or for this node itself."""
     refill: Progress | None = None
-    """Recovery of the data from a lost disk, None if nothing is missing."""
+    """Progress of disk recovery, or None if no data is missing."""
     version: str | None = None
-    """The release that the member runs. This and the following are None if the member is away, or
-    if it runs a release that does not report them."""
+    """The member's release. This field and the following are None if the member is down, or too old
+    to report them."""
     started: float | None = None
     """Start of the process, in seconds since the epoch."""
     disk: DiskSpace | None = None
     traffic: TrafficReport | None = None
     sync: float | None = None
-    """Seconds that its disk usually needs to make a write durable."""
+    """Typical fsync latency in seconds."""
     round_trip: float | None = None
-    """Seconds that it needed to answer this node's last question about itself."""
+    """Round-trip time of the last `hello` request to the member, in seconds."""
     s3: str | None = None
-    """Address for clients that speak S3, None if the member does not serve them."""
+    """S3 API address, or None if S3 is disabled."""
     disks: tuple[HostDisk, ...] = ()
-    """The disks of its host, if it is the first member."""
+    """The host's disks. Set only on its primary member."""
 
 
 @attrs.frozen(kw_only=True)
@@ -75,11 +75,10 @@ class RingChangeStatus:
     """Progress of a ring change, summed up from the reports of all members."""
 
     waits_for: tuple[str, ...] = ()
-    """Sentences that say what holds the change up, such as owners that are down."""
+    """Human-readable reasons why the change is blocked, such as owners that are down."""
     transfers: tuple[Moving, ...] = ()
-    """Partitions that are being copied now."""
     partitions_left: int = 0
-    """Partitions that their new owners do not have completely yet."""
+    """Partitions not yet fully transferred to their new owners."""
     bytes: int = 0
     """Bytes copied for this change so far."""
     seconds_left: float | None = None
@@ -90,14 +89,10 @@ class Replica(Protocol):
     """Access to the data of one node, which may be this node or a peer."""
 
     name: str
-    """The node's name."""
 
     @property
     def is_batching(self) -> bool:
-        """Return True if requests to this node wait to be sent together.
-
-        One more request then costs almost nothing, so such a node is a good choice.
-        """
+        """Return True if a batch is queued for this node, so one more request is almost free."""
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Send one operation to the node and return its reply.
@@ -118,9 +113,8 @@ class Replica(Protocol):
     ) -> Deferred[None]:
         """Store a chunk. The Deferred fires when the chunk is on the node's disk.
 
-        The node keeps the chunk until the upload ends (`dynamo.kernel.storage.records.chunk_pins`).
-        If `is_verified`, the caller has computed the digest from these very bytes, and its own node
-        does not do that again. A peer always does.
+        The chunk is pinned until `upload` ends (`dynamo.kernel.storage.records.chunk_pins`). With
+        `is_verified`, the local replica skips the digest check; a peer always verifies.
         """
 
 
@@ -128,24 +122,21 @@ class Peer(Replica, Protocol):
     """A node at a known address. Its name may be unknown until it has answered `hello`."""
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
-        """Ask the node for its name and state, and wait at most `timeout` seconds.
+        """Fetch the node's `NodeInfo`. Raises `PeerUnreachable` or `PeerBroke`.
 
-        If `asker` names a member, the node reports only what it knows of that member, not of all.
-        In a large cluster that keeps the answer small. Raises `PeerUnreachable` or `PeerBroke`.
+        If `asker` is given, per-member fields cover only that member, which keeps the response
+        small.
         """
 
     def give_up(self) -> None:
-        """Let all requests that wait for the node fail now, because it went away."""
+        """Fail all pending requests to this node, because it is down."""
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
-        """Send this node's whole list of members, and return the peer's."""
+        """Exchange full membership lists with the peer (SWIM push-pull)."""
 
 
 class SpokenVersions(Protocol):
-    """The versions of the protocol (`dynamo.kernel.wire.protocol`) that the members speak.
-
-    `dynamo.kernel.membership.protocol_versions` documents the methods.
-    """
+    """The protocol versions that members support (`dynamo.kernel.membership.protocol_versions`)."""
 
     @property
     def oldest(self) -> int: ...
@@ -163,9 +154,9 @@ class SpokenVersions(Protocol):
 
 
 class ClusterView(Protocol):
-    """The members of the cluster as this node knows them, and the ring.
+    """This node's view of cluster membership and of the ring.
 
-    Only a decision by the members changes the ring. A node that goes down still owns its keys.
+    The ring changes only by consensus. A node that is down still owns its keys.
     """
 
     name: str
@@ -173,10 +164,9 @@ class ClusterView(Protocol):
     ring: Ring
     """The ring that reads use."""
     second_ring: Ring | None
-    """A ring that writes have to reach as well while the ring changes, else None
-    (`dynamo.kernel.ring.layout.layout`)."""
+    """During a ring change, the other ring on which writes must also reach a quorum."""
     transfers: MemoryBudget
-    """The memory for chunks that this node copies between members, or computes."""
+    """Memory budget for chunks being repaired, rebalanced or erasure-coded."""
 
     @property
     def revision(self) -> int:
@@ -184,20 +174,20 @@ class ClusterView(Protocol):
 
     @property
     def protocol(self) -> SpokenVersions:
-        """Return the versions of the protocol that the members speak."""
+        """Return the protocol versions that the members support."""
 
     @property
     def layout(self) -> Layout:
-        """Return the agreed layout, from which both rings are made."""
+        """Return the agreed cluster layout, from which `ring` and `second_ring` are derived."""
 
     @property
     def min_layout(self) -> int:
-        """Return the lowest version of the layout whose requests this node accepts."""
+        """Return the oldest layout version under which this node still accepts peer requests."""
 
     def fence(self) -> MessageOrigin | None:
-        """Return the next message's origin as a fence: peers can refuse all earlier requests.
+        """Return a fencing token with which peers can reject all earlier requests of this node.
 
-        Return None until this run has claimed an incarnation.
+        Return None until this process has claimed an incarnation.
         """
 
     @property
@@ -205,16 +195,16 @@ class ClusterView(Protocol):
         """Return True if this node has joined its cluster and may serve requests."""
 
     def why_not_joined(self) -> str:
-        """Return one sentence that says what this node waits for before it can serve."""
+        """Return a human-readable reason why this node cannot serve yet."""
 
     def is_healthy(self, name: str) -> bool:
-        """Return True if the member seems to be up and should be asked first."""
+        """Return True if the failure detector considers the member healthy."""
 
     def is_doubtful(self, name: str) -> bool:
-        """Return True if the member may be down. It is asked, but nothing relies on its answer."""
+        """Return True if the member is suspected: it is still queried, but not relied on."""
 
     def may_answer(self, name: str) -> bool:
-        """Return True if the member is doubtful, or may be back before gossip has reported that."""
+        """Return True if the member is suspected, or may have recovered unnoticed by gossip."""
 
     def replica(self, name: str) -> Replica:
         """Return access to the data of a member, which may be this node."""
@@ -223,36 +213,31 @@ class ClusterView(Protocol):
         """Return the status of all known members, this node included, sorted by name."""
 
     async def refresh(self) -> None:
-        """Ask every member that is up for its current state, and wait briefly for the answers."""
+        """Poll all live members for their current state, with a short timeout."""
 
     def hint_holders(self) -> tuple[str, ...]:
-        """Return the members that keep hints for this node, or may keep some."""
+        """Return the members that may store hints for this node."""
 
     def was_away(self) -> bool:
-        """Return True if this node may not know yet what the others have changed.
-
-        This is so for a moment after its process stood still, and until it has asked the members
-        that it could not reach.
-        """
+        """Return True if this node's cluster metadata may be stale after a pause or a partition."""
 
     def may_be_asked_early(self) -> bool:
-        """Return True if others may read by the pending ring already, and this node does not have
-        all its data for it."""
+        """Return True if peers may already read from the pending ring while this node is still
+        receiving its data for that ring."""
 
     async def catch_up(self) -> None:
-        """Wait until this node knows the buckets, the keys and the layout of the other members.
+        """Refresh stale bucket metadata, access keys and layout from the other members.
 
-        If it was away, it asks each of them once. After a second it goes on without those that have
-        not answered.
+        Members that do not respond within a second are skipped.
         """
 
     def report_request(self, name: str, ok: bool) -> None:
         """Tell the failure detector whether a request to a member succeeded."""
 
     def remind(self, name: str) -> Deferred[None]:
-        """Make a member that has missed a change of a bucket catch up before it serves again.
+        """Notify a member that it missed a bucket change and must catch up before serving.
 
-        The result fires within a second, unless the gossip is set up for slow networks.
+        The Deferred fires within a second, or longer with gossip timings for slow networks.
         """
 
     def watch_members(self, changed: Callable[[str, Liveness], None]) -> None:
@@ -260,19 +245,19 @@ class ClusterView(Protocol):
 
 
 class LocalMember(ClusterView, Protocol):
-    """This node, as the requests from and to peers need it. `Membership` implements it."""
+    """The view of this node that the peer transport needs. `Membership` implements it."""
 
     def origin(self) -> MessageOrigin | None:
-        """Return the sender's part of the next message."""
+        """Return the sender header for the next outgoing message."""
 
     def note_origin(self, origin: MessageOrigin) -> None:
-        """Note what the origin of a message says about its sender."""
+        """Update what is known of a peer from the sender header of its message."""
 
     def speaks_tls(self, name: str) -> bool:
-        """Return True if a member takes requests over TLS. A seed has no name yet."""
+        """Return True if a member accepts TLS. `name` is empty for a seed not yet identified."""
 
     def answer_hello(self, asker: str) -> NodeInfo:
-        """Return the description of this node for a peer, which so has reached its TCP port."""
+        """Return this node's `NodeInfo`, and record that a peer has reached the TCP port."""
 
     def answer_exchange(self, body: bytes) -> bytes:
-        """Take over a peer's list of members, and return this node's. Raises `BadDatagram`."""
+        """Merge a peer's membership list and return this node's. Raises `BadDatagram`."""

@@ -1,8 +1,7 @@
-"""The journal of a node: what happened, for its log and for the other nodes.
+"""A node's event journal, which feeds its log and its peers.
 
-Every node sees for itself that a member dies or that the ring changes. But only one node knows, for
-example, that it has repaired a damaged copy. It reports that to the others with its `NodeInfo`, so
-that a client of any node can hear of it (`dynamo.ops.events.cluster_notices`).
+Events that only this node can observe, such as the repair of a corrupt replica, are published in
+its `NodeInfo`, so that clients of any node see them (`dynamo.ops.events.cluster_notices`).
 """
 
 from __future__ import annotations
@@ -14,29 +13,29 @@ from dynamo.kernel.events import TOGETHER_S, Notice, NoticeReport
 from dynamo.log import make_logger
 
 REPORTS_MAX = 10
-"""Notices that a node reports to the others at the same time."""
+"""Maximum number of recent events published to peers."""
 
 REPORTED_S = 3600.0
-"""Seconds for which a notice is reported."""
+"""Seconds for which an event stays published to peers."""
 
 log = make_logger()
 _LEVELS = {"error": log.error, "warn": log.warn, "info": log.info}
 
 
 class Journal:
-    """Writes notices to the log. `wall_clock()` returns seconds since the epoch."""
+    """Logs cluster events and publishes them to watchers and peers."""
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
         self._reports: deque[NoticeReport] = deque(maxlen=REPORTS_MAX)
         self._reported = 0
         self.watchers: list[Callable[[NoticeReport], None]] = []
-        """They are called with each notice that is not only for the log."""
+        """Callbacks for every event that is not log-only."""
         self.has_processes = False
         """True if a host of the cluster has several processes."""
 
     def tell(self, notice: Notice) -> None:
-        """Tell people that something happened."""
+        """Log an event and, unless it is log-only or a duplicate, publish it."""
         cause = f" ({notice.cause})" if notice.cause else ""
         _LEVELS[notice.level]("{text}{cause}", text=notice.text, cause=cause)
         if notice.quiet:
@@ -53,6 +52,6 @@ class Journal:
             watcher(report)
 
     def reports(self) -> tuple[NoticeReport, ...]:
-        """Return what the other nodes cannot know by themselves."""
+        """Return the recent events that peers cannot observe themselves."""
         since = self._wall_clock() - REPORTED_S
         return tuple(report for report in self._reports if report.at > since)

@@ -1,19 +1,14 @@
-"""Merkle trees, with which two owners of a partition find the keys that differ (Dynamo §4.7).
+"""Merkle trees, with which two replicas of a partition find the keys that differ (Dynamo §4.7).
 
-A partition's keys are divided into leaves by the bits of their hash position. A leaf is the sum,
-modulo 2^64, of the fingerprints of its keys. This is an additive multiset hash (Bellare and
-Micciancio, "A new paradigm for collision-free hashing", 1997). A write subtracts the key's old
-fingerprint and adds the new one, so a leaf never has to be read again. The nodes above the leaves
-are hashes, which are computed when a peer asks.
+Keys are assigned to leaves by their hash position. A leaf is the sum, modulo 2^64, of its keys'
+fingerprints: an additive multiset hash (Bellare and Micciancio, "A new paradigm for collision-free
+hashing", 1997). A write subtracts the old fingerprint and adds the new one, so a leaf is never
+rescanned. Inner nodes are hashed on demand. Replicas compare roots, descend into differing
+subtrees, and finally compare the keys of differing leaves.
 
-Two owners first compare the roots. Then they compare the children of nodes that differ, and at last
-the keys of leaves that differ.
-
-A fingerprint covers what a record knows: the key, the context, the dots and notes of the versions,
-and the replaced writes that clients may repeat. It does not cover the content of the versions,
-because a dot always stands for the same write. 64 bits protect against accidental
-collisions only. A person who creates keys that collide could hide a difference, but could not cause
-one.
+A fingerprint covers the key, the causal context, each version's dot and mutable metadata, and the
+deduplication entries of replaced writes. It omits content, which the dot identifies. 64 bits
+protect only against accidents: crafted collisions could hide a difference, but not cause one.
 """
 
 from __future__ import annotations
@@ -29,17 +24,13 @@ import msgspec
 from dynamo.kernel.model.record import Record
 
 FAN_OUT = 16
-"""Children of each node."""
 
 LEAVES_MAX = 256
-"""Most leaves of a partition."""
 
 LEAVES_MIN = 16
-"""Fewest leaves of a partition."""
 
 LEAVES_IN_ALL = 2**18
-"""Leaves that all partitions together should have. They take 2 MiB. If there are very many
-partitions, `LEAVES_MIN` makes them more."""
+"""Target number of leaves over all partitions (2 MiB), subject to `LEAVES_MIN` per partition."""
 
 HASH_BYTES = 8
 POSITION_BITS = 64
@@ -50,7 +41,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 @attrs.frozen
 class TreeShape:
-    """The shape of the trees. It is the same on all nodes with the same number of partitions."""
+    """The geometry of the Merkle trees, determined by the number of partitions."""
 
     partitions: int
     leaves: int
@@ -64,7 +55,6 @@ class TreeShape:
 
     @classmethod
     def for_partitions(cls, partitions: int) -> TreeShape:
-        """Return the shape for this number of partitions, a power of two."""
         leaves = min(LEAVES_MAX, max(LEAVES_MIN, LEAVES_IN_ALL // partitions))
         depth = 1
         while FAN_OUT**depth < leaves:
@@ -74,16 +64,11 @@ class TreeShape:
         return cls(partitions, leaves, depth, shift)
 
     def locate(self, position: bytes) -> tuple[int, int]:
-        """Return the partition of a hash position (`dynamo.kernel.ring.ring.position`), and its
-        leaf there.
-        """
+        """Return the partition and leaf of a hash position (`dynamo.kernel.ring.ring.position`)."""
         return divmod(int.from_bytes(position, "big") >> self.shift, self.leaves)
 
     def bounds(self, partition: int, leaf: int) -> tuple[bytes, bytes | None]:
-        """Return the first position of a leaf and the first position after it.
-
-        The second one is None for the last leaf of all.
-        """
+        """Return a leaf's half-open range of hash positions. The end is None for the last leaf."""
         first = (partition * self.leaves + leaf) << self.shift
         behind = first + (1 << self.shift)
         stop = None if behind > MASK else behind.to_bytes(8, "big")
@@ -107,7 +92,7 @@ class TreeShape:
         """Return the hash of a node, 8 bytes."""
         span = self.span(level)
         part = leaves[node * span : (node + 1) * span]
-        # Nodes of all machines hash and send the same bytes.
+        # Hash big-endian bytes, so that all architectures agree.
         if sys.byteorder == "little":
             part.byteswap()
         # A leaf already has 64 bits, so it is sent as it is.
@@ -116,7 +101,6 @@ class TreeShape:
         return blake2b(part, digest_size=HASH_BYTES).digest()
 
     def root(self, leaves: array[int]) -> bytes:
-        """Return the hash of the whole partition."""
         return self.hash(leaves, 0, 0)
 
     def hashes(self, leaves: array[int], level: int, nodes: Sequence[int]) -> bytes:
@@ -145,10 +129,7 @@ def update_leaf(leaves: array[int], leaf: int, delta: int) -> None:
 
 
 def fingerprint(index_row: bytes, record: Record) -> int:
-    """Return a 64-bit number for what is known about the key at `index_row`.
-
-    It is the same with and without the content of the versions.
-    """
+    """Return the 64-bit fingerprint of a record's metadata. Content does not affect it."""
     context = record.context
     if len(context) > 1:
         context = dict(sorted(context.items()))

@@ -1,11 +1,8 @@
-"""The metrics of a node, which `GET /metrics` returns in Prometheus' text format.
+"""A node's Prometheus metrics, served by `GET /metrics`.
 
-Numbers come from three sources:
-
-- Rare events are counted by prometheus-client, in a registry of this node's own.
-- Events that happen with every request are counted in plain dictionaries, because prometheus-client
-  takes a lock for each count. They become metrics when Prometheus asks.
-- Gauges, such as the number of objects, are read when Prometheus asks (`Metrics.add_gauges`).
+Rare events use prometheus-client counters in a per-node registry. Per-request events use plain
+dictionaries, because prometheus-client takes a lock for each increment. Gauges are read at scrape
+time (`Metrics.add_gauges`).
 """
 
 from __future__ import annotations
@@ -32,11 +29,11 @@ from prometheus_client.utils import floatToGoString
 from dynamo.kernel.wire.traffic import RequestCounts, TrafficMeter, TrafficReport
 
 SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""Upper bounds of the histogram's buckets for response times."""
+"""Bucket bounds of the latency histograms."""
 KINDS = ("chunk", "record", "hint")
-"""Kinds of data that can turn out corrupt."""
+"""Values of the `kind` label of the corruption counter."""
 BATCHES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
-"""Upper bounds of the histogram's buckets for writes in one group commit."""
+"""Bucket bounds of the histogram of group commit sizes."""
 FILE_ROUTES = (
     "/v1/buckets",
     "/<rest:path>",
@@ -46,14 +43,14 @@ FILE_ROUTES = (
     "/update/",
     "/delete/",
 )
-"""Beginnings of the routes by which clients use buckets and files. The second is S3's."""
+"""Route prefixes that count as client data traffic. `/<rest:path>` is the S3 route."""
 
 _FIRST = itemgetter(0)
 
 
 @attrs.frozen
 class Gauge:
-    """A metric whose value is read when Prometheus asks for it."""
+    """A metric whose value is read at scrape time."""
 
     name: str
     """The name without the prefix `dynamo_`."""
@@ -64,14 +61,14 @@ class Gauge:
     labels: tuple[str, ...] = ()
 
     counter: bool = False
-    """True if the number only ever grows, so that Prometheus treats it as a counter."""
+    """True if the value is monotonic and is exported as a counter."""
 
 
 Readings = Callable[[], Iterable[Gauge]]
 
 
 class Metrics:
-    """All metrics of one node. Its parts report events by calling the methods."""
+    """The metrics registry of one node."""
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
@@ -102,15 +99,15 @@ class Metrics:
         self._registry.register(_FunctionCollector(self._counted))
 
     def add_gauges(self, readings: Readings) -> None:
-        """Add the gauges that `readings()` returns whenever Prometheus asks."""
+        """Register a function that returns gauges at scrape time."""
         self._registry.register(_FunctionCollector(lambda: map(_family, readings())))
 
     def request_answered(
         self, route: str, method: str, status: int, seconds: float, operation: str = ""
     ) -> None:
-        """Count a response. `seconds` runs from the end of the request's headers.
+        """Count a response. `seconds` is measured from the end of the request headers.
 
-        `operation` is the name that S3 has for the request, "" on other ports.
+        `operation` is the S3 operation name, or "" on other ports.
         """
         case = (route, method, operation, status)
         self._requests[case] = self._requests.get(case, 0) + 1
@@ -121,16 +118,13 @@ class Metrics:
         spread.sum += seconds
 
     def traffic(self, now: float) -> TrafficReport:
-        """Return the recent requests for buckets and files. `now` is in the reactor's seconds.
-
-        Call this every few seconds (`TrafficMeter.read`).
-        """
+        """Return recent client traffic statistics. Call every few seconds (`TrafficMeter.read`)."""
         return self._traffic.read(now, self._count_file_requests)
 
     def _count_file_requests(self) -> RequestCounts:
         requests = failed = 0
         for (route, _, _, status), count in self._requests.items():
-            # A request that an overloaded node refuses at once has no route.
+            # Requests shed under overload have no route.
             if route.startswith(FILE_ROUTES) or (route == "none" and status >= 500):
                 requests += count
                 failed += count if status >= 500 else 0
@@ -140,9 +134,9 @@ class Metrics:
         return RequestCounts(requests, failed, spread)
 
     def operation_ended(self, operation: str, outcome: str) -> None:
-        """Count an operation asked of another replica.
+        """Count a request to another replica.
 
-        `outcome` is "ok", "failed" or "late", or "skipped" for a read repair that was not sent.
+        `outcome` is "ok", "failed", "late", or "skipped" for a read repair that was not sent.
         """
         case = (operation, outcome)
         self._outcomes[case] = self._outcomes.get(case, 0) + 1
@@ -172,7 +166,7 @@ class Metrics:
             yield generate_latest(_FunctionCollector(partial(list, [metric])))
 
     def _counted(self) -> Iterable[Metric]:
-        """Make metrics of the counts that are kept in plain dictionaries."""
+        """Convert the dictionary-based counters to Prometheus metric families."""
         counts, spreads = self._requests.items(), self._seconds.items()
         yield from _request_metrics(
             "dynamo",
@@ -198,7 +192,7 @@ class Metrics:
 
 @attrs.define
 class _ResponseTimes:
-    """A histogram of response times: requests for each bucket of `SECONDS`, and the total time."""
+    """A latency histogram with the bounds `SECONDS`."""
 
     counts: list[int] = attrs.field(factory=lambda: [0] * (len(SECONDS) + 1))
     sum: float = 0.0
@@ -235,7 +229,7 @@ def _request_metrics(
 
 
 class _FunctionCollector(Collector):
-    """A collector that calls `made` for its metrics whenever Prometheus asks."""
+    """A collector that calls a function at scrape time."""
 
     def __init__(self, made: Callable[[], Iterable[Metric]]) -> None:
         self._made = made

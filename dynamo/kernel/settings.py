@@ -22,7 +22,7 @@ Seconds = Annotated[float, SECONDS]
 Bytes = Annotated[int, SIZE]
 
 TARGET_S = 0.05
-"""Default target for the 99th percentile of client latencies, in seconds."""
+"""Default p99 client latency above which background work is throttled."""
 
 
 class Address(NamedTuple):
@@ -36,12 +36,11 @@ class Address(NamedTuple):
 
     @property
     def is_wildcard(self) -> bool:
-        """True if this means all interfaces. A node can listen there, but nobody can dial it."""
+        """True for the wildcard address, which can be bound but not connected to."""
         return self.host in ("0.0.0.0", "::")
 
     @property
     def is_loopback(self) -> bool:
-        """True if only this machine can reach the host."""
         try:
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
@@ -49,10 +48,8 @@ class Address(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """Return the address in a text such as "n1.example:7001", "192.0.2.1:7001" or "[::1]:7001".
-
-        Raise `ValueError` for any other text.
-        """
+        """Parse "n1.example:7001", "192.0.2.1:7001" or "[::1]:7001". Raise `ValueError`
+        otherwise."""
         match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]+)):([0-9]{1,5})", text)
         if match is None or not 0 < int(match[3]) < 65536:
             raise ValueError(text)
@@ -70,60 +67,55 @@ def _host(text: str) -> str:
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `node`: the name of this node and its part in the cluster."""
+    """The `node` section: this node's identity and storage."""
 
     name: str
     data_dir: Path
 
     zone: str = "z1"
-    """Nodes that can fail together have the same zone. Copies go to different zones if possible."""
+    """Failure domain. Replicas are placed in distinct zones where possible."""
 
     weight: float = 1.0
     """This node's share of the data, relative to the weights of the other nodes."""
 
     processes: int = 1
-    """The members that this host runs, each in a process of its own. `auto` is counted already."""
+    """Number of member processes on this host, with `auto` already resolved."""
 
     disks: tuple[Path, ...] = ()
-    """The folders in which this host looks for its disks. Each disk has a process."""
+    """Mount points of this host's data disks. Each disk is served by its own process."""
 
     compress: bool = False
-    """True if new chunks are stored compressed where that saves an eighth."""
+    """Compress new chunks if that saves at least an eighth of their size."""
 
     @property
     def host(self) -> str:
-        """The name of the host. `name` is that of one of its members
-        (`dynamo.config.member_settings`)."""
+        """The host name. `name` is the name of this member process."""
         return host_of(self.name)
 
     @property
     def process(self) -> int:
-        """The index of this member in its host, from 0. If it is `processes` or more, the member
-        only runs until it has handed its data over."""
+        """This member's zero-based process index. At `processes` or above, it is being drained."""
         return index_of(self.name)
 
 
 class ListenConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `listen`: the addresses that this node opens."""
+    """The `listen` section: the addresses that this node binds."""
 
     api: Address
-    """For clients, by TCP."""
+    """The REST API."""
 
     cluster: Address
-    """For other nodes: gossip by UDP, and HTTP by TCP."""
+    """Inter-node traffic: gossip over UDP and HTTP over TCP."""
 
     s3: Address | None = None
-    """For clients that speak S3, by TCP. None means that this node does not serve them."""
+    """The S3 API. None disables it."""
 
     admin: Address | None = None
-    """For operators, by TCP. None means that they use `api`, like other clients."""
+    """The admin API. If None, it is served on `api`."""
 
 
 class AdvertiseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `advertise`: the addresses at which others reach this node.
-
-    If the file leaves one out, it is the same as in `ListenConfig`.
-    """
+    """The `advertise` section: externally reachable addresses, by default those of `listen`."""
 
     api: Address
     cluster: Address
@@ -134,14 +126,14 @@ class AdvertiseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
 
 
 class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `tls`: the certificate for clients.
+    """The `tls` section: the certificate presented to clients.
 
-    Without it, clients on this machine use plain HTTP. If other machines can reach the node, it
-    makes a certificate itself.
+    Without one, local clients use plain HTTP, and a node that other machines can reach generates
+    its own.
     """
 
     cert: Path | None = None
-    """PEM file with the certificate, and with those that lead to one that clients trust."""
+    """PEM file with the certificate chain."""
 
     key: Path | None = None
     """PEM file with the private key of the certificate."""
@@ -151,13 +143,13 @@ class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class MemberTlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The part `cluster.tls`: certificates of the operator for connections between nodes.
+    """The `cluster.tls` section: operator-supplied certificates for inter-node TLS.
 
-    Without it, each node makes its certificate from the cluster's secret.
+    By default, each node derives its certificate from the cluster secret.
     """
 
     ca: Path | None = None
-    """PEM file with the authorities that the certificates of all nodes must be signed with."""
+    """PEM file with the CA certificates that sign all node certificates."""
 
     cert: Path | None = None
     """PEM file with this node's certificate, which must contain the node's name."""
@@ -175,8 +167,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Cluster addresses of members to join through. This node's own address may be among them."""
 
     secret: str | tuple[str | None, ...] | None = None
-    """The password or passwords that all nodes share. Use `secrets` to read it. In a list, None
-    stands for talking without a secret."""
+    """The shared cluster secret, or a list during rotation, in which None allows unauthenticated
+    traffic. Read it through `secrets`."""
 
     secret_file: Path | None = None
     """A file with the secret in place of `secret`. Each line is one secret of a list."""
@@ -184,11 +176,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     tls: MemberTlsConfig = MemberTlsConfig()
 
     admin_token: str | None = None
-    """The password of operators, for `access: keys`."""
+    """The administrator's bearer token, used with `access: keys`."""
 
     admin_token_file: Path | None = None
     metrics_token: str | None = None
-    """A password that is good for reading the metrics only."""
+    """A token that grants access to the metrics only."""
 
     metrics_token_file: Path | None = None
 
@@ -208,12 +200,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     @property
     def sends_open(self) -> bool:
-        """True if this node talks to others without a secret."""
+        """True if this node sends unauthenticated inter-node traffic."""
         return self.listed_secrets[0] is None
 
     @property
     def accepts_open(self) -> bool:
-        """True if this node believes others that talk without a secret."""
+        """True if this node accepts unauthenticated inter-node traffic."""
         return None in self.listed_secrets
 
     def __repr__(self) -> str:
@@ -229,23 +221,22 @@ class ReplicationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     """The section `replication`: N, R and W (Dynamo §4.5), unless a bucket or request sets them."""
 
     n: int = 3
-    """Copies of each object."""
+    """Replication factor."""
 
     r: int | Literal["quorum"] = "quorum"
-    """Copies that must answer a read."""
+    """Replicas that must respond to a read."""
 
     w: int | Literal["quorum"] = "quorum"
-    """Copies that must be on disk before a write succeeds."""
+    """Replicas that must sync a write before it is acknowledged."""
 
     quorum: Literal["sloppy", "strict"] = "sloppy"
-    """The answers that count: also those of fallbacks ("sloppy"), or only of owners ("strict")."""
+    """Whether fallback nodes count towards a quorum ("sloppy") or only owners do ("strict")."""
 
 
 class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `gossip`: the name of a set of timings, and changes to it.
+    """The `gossip` section: a timing profile, and overrides for its values.
 
-    Each value other than None replaces that of the profile. The fields are explained in
-    `dynamo.kernel.gossip.swim.settings.GossipSettings`.
+    `dynamo.kernel.gossip.swim.settings.GossipSettings` documents the fields.
     """
 
     profile: Literal["lan", "wan", "local"] = "lan"
@@ -292,26 +283,25 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The section `limits`: bounds for sizes, times (in seconds), memory and connections."""
 
     max_object_bytes: Bytes = 5 * 1024**3
-    """Size of the largest object that the node accepts in one request. S3 clients can join larger
-    ones from parts."""
+    """Maximum object size in one request. Multipart uploads may be larger."""
 
     request_timeout: Seconds = 10.0
-    """Time until a request fails, unless it sets a timeout of its own."""
+    """Default request timeout."""
 
     shutdown_delay: Seconds = 0.0
-    """Time for which a node that is told to stop still serves, while its clients move to others."""
+    """Time for which a stopping node keeps serving, so that load balancers can drain it."""
 
     shutdown_grace: Seconds = 10.0
     """Time that running requests have to finish when the node is stopped."""
 
     background_latency: Seconds = TARGET_S
-    """99th percentile of request times above which background work slows down."""
+    """p99 client latency above which background work is throttled."""
 
     memory_bytes: Bytes = 256 * 1024**2
-    """Memory for the bodies of all requests and answers together."""
+    """Memory budget for all request and response bodies."""
 
     connections: int = 10_000
-    """Client connections that may be open at once."""
+    """Maximum number of open client connections."""
 
     silence_timeout: Seconds = 20.0
     """Time until a request is dropped if its client stops sending in the middle of it."""
@@ -320,11 +310,11 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """Time until a connection is closed if nobody uses it, or if its client does not read."""
 
     key_share: Annotated[float, SHARE] = 0.8
-    """Largest part of `memory_bytes`, `connections` and `settings_bytes` that the clients of one
-    access key may use."""
+    """Fraction of `memory_bytes`, `connections` and `settings_bytes` that one access key may
+    use."""
 
     buckets: int = 10_000
-    """Buckets that the cluster may have. All members keep all buckets in memory."""
+    """Maximum number of buckets. Every member holds all bucket metadata in memory."""
 
     buckets_per_key: int = 1000
     """Buckets that one access key may own."""
@@ -333,8 +323,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """Seconds for which a deleted bucket can be undeleted. With 0 its data is freed at once."""
 
     settings_bytes: Bytes = 64 * 1024**2
-    """Memory for all buckets with their settings and rights. One bucket takes about 1 kB, and so
-    does one right. Deleted ones do not count."""
+    """Memory budget for the metadata of live buckets: about 1 kB per bucket and per permission."""
 
 
 class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -352,7 +341,7 @@ class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """All sections that the kernel and the ports of a node need."""
+    """The configuration sections that the kernel and the listeners need."""
 
     node: NodeConfig
     listen: ListenConfig

@@ -1,17 +1,14 @@
-"""Builds, starts and stops the kernel of one node. Begin with `kernel.py`.
+"""Constructs, starts and stops the kernel of one node. Begin with `kernel.py`.
 
-Each layer is built from those before it:
+Each layer depends only on those before it:
 
-1. `storage.py`: the disk, the records and the buckets.
-2. `cluster.py`: gossip, the members and their ring, and the client for peers.
-3. `replica.py`: this node's copies, as peers and the coordinator ask for them.
-4. `coordinator.py`: the reads and writes of clients.
-5. `background.py`: handoff, repair, and moving data.
-6. `peer_port.py`: the port that other nodes talk to. `limits.py` makes its server, and those for
-   clients.
+1. `storage.py`: the disk, records and bucket table.
+2. `cluster.py`: gossip, membership, the ring and the peer client.
+3. `replica.py`: the local replica, which serves peers and the coordinator.
+4. `coordinator.py`: client reads and writes.
+5. `background.py`: hinted handoff, repair and rebalancing.
+6. `peer_port.py`: the inter-node listener.
 
-`memory.py` divides the memory for bodies.
-
-`environment.py` has what comes from outside, such as the reactor and the disk. `seams.py` has the
-arguments by which features plug in.
+`limits.py` and `memory.py` set resource budgets. `environment.py` holds injected dependencies such
+as the reactor, and `extension_points.py` the hooks for features.
 """

@@ -1,4 +1,4 @@
-"""Builds the background tasks of the kernel, and takes those of features."""
+"""Builds the kernel's background tasks and registers those of features."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ class BackgroundTasks:
         view, records, node_state = cluster.view, storage.records, storage.node_state
         clock, tell, rng, repair = env.reactor, env.journal.tell, env.dice(), settings.repair
         context = RepairContext(view, records, replica.tree_responder)
-        # The tasks that compare partitions must not look more seldom than they are due.
+        # Poll often enough to meet the anti-entropy interval.
         look_s = min(1.0, repair.interval / 4)
 
-        # Making the copies of a file equal, and forgetting deletes.
+        # Replica convergence and tombstone garbage collection.
         isolated = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
         self.hinted_handoff = HintedHandoff(view, records, isolated, node_state, clock, tell)
         new_owners = replica.read_dependencies.new_owners
@@ -82,7 +82,7 @@ class BackgroundTasks:
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )
 
-        # Bringing partitions to their owners, and taking them from others.
+        # Disk recovery and rebalancing.
         puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
         self.disk_recovery = DiskRecovery(puller, node_state, look_s)
         puller = PartitionPuller(context, RecoveryProgress(view.name), clock, self._sources(), True)
@@ -101,7 +101,7 @@ class BackgroundTasks:
         tombstone_keepers: Iterable[TombstoneKeeper] = (),
         moved_state: Iterable[MovedState] = (),
     ) -> None:
-        """Take the background work of features. Call this before `start`."""
+        """Register the background tasks and hooks of a feature. Call before `start`."""
         self._of_features += tasks
         self._tombstone_keepers += tombstone_keepers
         self._moved_state += moved_state
@@ -130,7 +130,6 @@ class BackgroundTasks:
         self._cluster.view.watch_ring(self.runner.ring_changed)
 
     def is_member(self) -> bool:
-        """Return True if this node has joined the cluster, and serves."""
         return self._cluster.view.joined
 
     def is_crowded(self) -> bool:
@@ -144,7 +143,7 @@ class BackgroundTasks:
         )
 
     def moving(self) -> TransferReport:
-        """Return how far this node is with copying the data that it will own."""
+        """Return this node's progress in receiving its partitions during a ring change."""
         transfer, now = self.transfer, self._clock.seconds()
         progress = transfer.copy_progress(now)
         whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]

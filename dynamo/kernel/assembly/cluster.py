@@ -1,4 +1,4 @@
-"""Builds a node's part in the cluster: its identity, gossip, the ring, and the client for peers."""
+"""Builds the membership layer: node identity, gossip, the ring and the peer client."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 
 PEER_TIMEOUT_S = 1.0
-"""Least time that a peer has for a question about itself, in seconds."""
+"""Minimum timeout of a `hello` request."""
 
 
 class ClusterParts:
-    """The members of the cluster as one node knows them, and its connections to them.
+    """A node's view of the cluster and its connections to peers.
 
-    `on_new_authorities` is called when other certificates of members are trusted from now on.
+    `on_new_authorities` is called when the set of trusted inter-node CAs changes.
     """
 
     speaks = SPEAKS
-    """The oldest and the newest version of the protocol. Tests play other releases with it."""
+    """The supported range of protocol versions. Tests override it to emulate other releases."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ClusterParts:
     ) -> None:
         self._settings, self._env, self._storage = settings, env, storage
         self.refilling = RecoveryProgress(settings.node.name)
-        """The part of a lost disk that the node has recovered from the other owners."""
+        """Progress of rebuilding a lost disk from the other replicas."""
         self.memory = MemoryParts(settings.limits, env.reactor)
         cluster = settings.cluster
         opens = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
@@ -80,7 +80,7 @@ class ClusterParts:
         self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
-        """Talk to members with the first of these secrets from now on, and accept all."""
+        """Switch cluster secrets: sign with the first, and accept any."""
         self.signer.use_secrets(secrets)
         self._codec.use_secrets(secrets)
         if isinstance(self.tls, MemberTls):

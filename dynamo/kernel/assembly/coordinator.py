@@ -1,4 +1,4 @@
-"""Builds the coordinator, which carries out the reads and writes of clients."""
+"""Builds the coordinator, which executes client reads and writes."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ def build_coordinator(
     replica: ReplicaParts,
     budget: MemoryBudget,
 ) -> Coordinator:
-    """Return the coordinator. Register with the local replica the requests that peers may send.
+    """Build the coordinator and register its peer request handlers.
 
-    `budget` limits the memory for the bodies of clients.
+    `budget` is the memory budget for client bodies.
     """
     view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
     rep, limits, timeout = settings.replication, settings.limits, settings.limits.request_timeout

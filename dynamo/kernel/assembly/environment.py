@@ -1,4 +1,4 @@
-"""Everything that a node takes from outside, so that tests and the simulator can replace it."""
+"""A node's injected dependencies, which tests and the simulator replace."""
 
 from __future__ import annotations
 
@@ -22,14 +22,13 @@ from dynamo.runtime.worker_threads import Run, run_here
 
 @attrs.define(kw_only=True, eq=False)
 class Environment:
-    """The clocks, the dice, the disk and the observers of one node."""
+    """The clocks, random sources, disk, journal and metrics of one node."""
 
     reactor: Any
     rng: Random
 
     random_bytes: Callable[[int], bytes]
-    """Return random bytes for secrets. They must come from the operating system, because those of
-    `rng` can be guessed."""
+    """A cryptographically secure source for secrets. `rng` is predictable."""
 
     wall_clock: Callable[[], float]
     """Return seconds since the epoch."""
@@ -37,7 +36,7 @@ class Environment:
     open_disk: OpenDisk
 
     disks: HostDisks = attrs.field(factory=HostDisks)
-    """All disks of this node's host. Without any, its members have no sizes."""
+    """The host's data disks. If there are none, its members share partitions equally."""
 
     in_thread: Run = run_here
     """Run a computation that takes seconds, if possible in another thread."""
@@ -46,12 +45,12 @@ class Environment:
     """The number of files that this process may open."""
 
     spool: Spool | None = None
-    """The file in which the bytes of paused uploads wait. Without it they stay in memory."""
+    """Temporary file for the buffers of paused uploads. If None, they stay in memory."""
 
     processor_times: Callable[[], ProcessorTimes] = ProcessorTimes
 
     audit_folder: Folder = attrs.field(factory=MemoryFolder)
-    """The place for what the seam `Audit` records."""
+    """The directory of the audit log."""
 
     pauses: PauseDetector = attrs.Factory(lambda env: PauseDetector(env.reactor), takes_self=True)
     journal: Journal = attrs.field(init=False)
@@ -61,9 +60,9 @@ class Environment:
         self.journal = Journal(self.wall_clock)
 
     def dice(self) -> Random:
-        """Return random numbers for one part.
+        """Return an independent random generator for one component.
 
-        So a part that draws more of them does not change what the others do in a simulation of the
-        same seed.
+        Extra draws in one component then do not change the others' behaviour under a simulator
+        seed.
         """
         return Random(self.rng.randbytes(16))

@@ -1,4 +1,4 @@
-"""The arguments by which features plug into the kernel while it is built."""
+"""The hooks through which features extend the kernel."""
 
 from __future__ import annotations
 
@@ -18,20 +18,19 @@ from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 @attrs.frozen(kw_only=True)
 class Seams:
-    """`Seams()` is the kernel alone. `dynamo.node.features` has the values of a whole node."""
+    """The defaults give a bare kernel; `dynamo.node.features` supplies the hooks of a full node."""
 
     audit: Audit | None = None
-    """Called with each request of a client when it has ended."""
+    """Called after each client request has completed."""
 
     messages: MessageTable = KERNEL_MESSAGES
-    """The messages between nodes."""
+    """The registry of inter-node message types."""
 
     older_members: Callable[[ClusterView, IReactorTime], OlderMembers] | None = None
-    """The class that lets the node work with members of the first release."""
+    """Factory of the compatibility layer for members that run the first release."""
 
     coordinator: Callable[[Replicas], CoordinatorSeams] = lambda replicas: CoordinatorSeams()
-    """Builds the features that take part in reads and writes, on the kernel's `Replicas`."""
+    """Factory of the hooks that features add to the read and write paths."""
 
     is_listened: Callable[[BucketProperties, int], bool] = lambda properties, now_ms: False
-    """Return True if each delete in a bucket needs an id and a stamp, because somebody follows its
-    changes (`dynamo.features.feed.rules.subscriptions.is_listened`)."""
+    """Return True if a bucket has change feed subscribers, so deletes need an id and timestamp."""

@@ -23,7 +23,7 @@ from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.settings import Settings
 
 GOODBYE_S = 5.0
-"""Longest time to tell the other members that this node stops."""
+"""Timeout for announcing shutdown to the other members."""
 
 
 class Kernel:
@@ -60,7 +60,8 @@ class Kernel:
         replica.local.handlers.update(self.redundancy.handlers())
 
     def start(self) -> None:
-        """Take part in the cluster. Raise `CannotListenError` if the port for peers is in use."""
+        """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
+        use."""
         given = self.settings, self.env, self.seams
         self.peer_port = PeerPort(*given, self.cluster, self.replica, self.limits)
         self.peer_port.open()
@@ -71,13 +72,13 @@ class Kernel:
         self.background.start()
 
     def _mark_dots(self) -> None:
-        """Store the marker for open dots while the disk works. Writes need it if that stalls."""
+        """Persist the dot reservation marker early, so that writes survive a later disk stall."""
         if len(self.cluster.view.ring.hosts) > 1:
             # The self-check reports a disk that cannot be written.
             self.replica.reserver.ready().addErrback(lambda failure: failure.trap(DynamoError))
 
     def join(self) -> None:
-        """Open the port for gossip, and look for the other members."""
+        """Open the gossip port and contact the other members."""
         view, (host, port) = self.cluster.view, self.settings.listen.cluster
         self._gossip_port = self.env.reactor.listenUDP(
             port, view.gossip, interface=host, maxPacketSize=65536
@@ -85,10 +86,9 @@ class Kernel:
         view.start(self.replica.local, self.background)
 
     async def stop(self, last_requests: Awaitable[None] | None = None) -> None:
-        """Say goodbye, and end the background tasks, the network and the storage.
+        """Announce shutdown, then stop background tasks, networking and storage.
 
-        `last_requests` ends when the requests of clients have. The peers learn of the stop in the
-        meantime, so they already go elsewhere.
+        `last_requests` completes when client requests have drained. Peers are notified meanwhile.
         """
         storage, cluster = self.storage, self.cluster
         goodbye = cluster.view.announce_stop()
@@ -100,7 +100,7 @@ class Kernel:
         cluster.view.stop()
         self.env.pauses.stop()
         await maybeDeferred(self._gossip_port.stopListening)
-        with suppress(StorageFault):  # A node whose disk is gone has to end too.
+        with suppress(StorageFault):  # Shutdown must complete even if the disk has failed.
             await self.replica.reserver.close()
         await storage.disk.stop_reading()
         await storage.committer.close()
@@ -108,14 +108,14 @@ class Kernel:
         await storage.disk.stop()
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
-        """Use the first of these secrets from now on, and accept all. The node runs with a secret.
+        """Switch cluster secrets: sign with the first, and accept any.
 
-        All members prove themselves again. Requests that are under way end first.
+        Peer connections are re-authenticated after their in-flight requests finish.
         """
         self.cluster.use_secrets(secrets)
         self._trust_anew()
 
-    # The calls from a layer to one that is built after it.
+    # Callbacks from lower layers to layers that are built later.
 
     def _observe(self, stamp: int) -> None:
         hybrid = self.storage.hybrid
@@ -123,6 +123,6 @@ class Kernel:
             hybrid.observe(self.cluster.agreed_clock.wall_ms(), stamp)
 
     def _trust_anew(self) -> None:
-        """Have all members prove themselves again, because others may be trusted now."""
+        """Reopen all peer connections, so that they authenticate against the current CAs."""
         self.cluster.peer_agent.start_over()
         self.peer_port.site.close_connections()

@@ -25,7 +25,7 @@ from dynamo.kernel.settings import LimitsConfig
 from dynamo.runtime.process_limits import return_free_memory
 
 FILES_KEPT_MAX = 4096
-"""Most open files that are reserved. Half of them are for peers and half for the disk."""
+"""Maximum number of file descriptors withheld from clients: half for peers, half for storage."""
 
 BODY_SLACK = 1024 * 1024
 """Bytes that a form may have besides the uploaded file, for its other fields and the boundaries."""
@@ -35,9 +35,9 @@ PEER_BODY_MAX = 64 * 1024 * 1024
 
 
 class SharedLimits:
-    """The budgets of one node, and the servers that keep to them.
+    """A node's resource budgets, and the HTTP servers that enforce them.
 
-    `admission` hears how long clients wait, and slows the background work down.
+    Client latencies are reported to `admission`, which throttles background work.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class SharedLimits:
         if env.spool is not None:
             self.clients.after_pauses = return_free_memory
         self.running: set[Request] = set()
-        """The requests of clients whose handlers wait."""
+        """Client requests whose handlers have not finished."""
         self._connections = {
             "api": Connections(reactor, min(limits.connections, open_files - kept)),
             "cluster": Connections(reactor, kept // 2),
@@ -68,7 +68,7 @@ class SharedLimits:
         gate: Gate | None = None,
         describe_error: ErrorFormat = answer_error,
     ) -> Site:
-        """Return the server of a port for clients. All of them share memory and connections."""
+        """Build the HTTP server of a client port. All client ports share the same budgets."""
         return self._serve(
             apps,
             guard=guard,
@@ -107,7 +107,7 @@ class SharedLimits:
         )
 
     def readings(self) -> Iterable[Gauge]:
-        """Return the metrics of the budgets."""
+        """Yield gauges for memory and connection usage."""
         budgets = {"api": self.clients, "cluster": self.peers, "transfers": self._transfers}
         ports = self._connections.items()
         used = {(port,): budget.used for port, budget in budgets.items()}

@@ -1,12 +1,8 @@
-"""The parts into which a node divides `limits.memory_bytes`.
+"""Splits `limits.memory_bytes` into three budgets, ordered to prevent distributed deadlock.
 
-Each part can be freed whatever the parts above it do, on this node or another:
-
-1. A client's chunk may wait for the memory of a transfer, and for peers.
+1. A client request may wait for transfer memory and for peers.
 2. A transfer, such as a repair, waits only for peers.
-3. A peer's chunk waits for no third node, because it goes straight to the disk or comes from there.
-
-So two nodes whose memory is full of each other's chunks can still free it.
+3. A peer request waits only for the local disk.
 """
 
 from __future__ import annotations
@@ -17,17 +13,17 @@ from dynamo.kernel.settings import LimitsConfig
 from dynamo.runtime.memory_budget import MemoryBudget, ReservedBudget
 
 PEERS_PART = 0.25
-"""The part that is reserved for requests of peers."""
+"""Fraction of memory reserved for peer requests."""
 
 TRANSFERS_PART = 0.125
-"""The part that is reserved for the chunks that this node copies or computes."""
+"""Fraction of memory reserved for repair, rebalancing and erasure coding."""
 
 TRANSFERS_PATIENCE = 3
-"""Time limits of requests for which a transfer waits. Others may each wait for a silent peer."""
+"""A transfer waits this many request timeouts for memory, as those ahead may each time out."""
 
 
 class MemoryParts:
-    """The budgets of one node."""
+    """The memory budgets for clients, peers and background transfers."""
 
     def __init__(self, limits: LimitsConfig, clock: IReactorTime) -> None:
         whole, timeout = limits.memory_bytes, limits.request_timeout

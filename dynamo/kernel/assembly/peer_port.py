@@ -1,4 +1,4 @@
-"""The port for requests of other nodes: HTTP, inside TLS if the cluster has a secret."""
+"""The inter-node listener: HTTP, over TLS if the cluster has a secret."""
 
 from __future__ import annotations
 
@@ -18,12 +18,10 @@ from dynamo.kernel.peers.member_tls import takes_plain
 from dynamo.kernel.settings import Settings
 
 PEER_GRACE_S = 1.0
-"""Time that requests of other nodes have to finish when this node stops."""
+"""Grace period for in-flight peer requests at shutdown."""
 
 
 class PeerPort:
-    """The server for peers. It listens after `open`."""
-
     def __init__(
         self,
         settings: Settings,
@@ -41,7 +39,7 @@ class PeerPort:
         self.site = limits.serve_peers(api.app)
 
     def open(self) -> None:
-        """Take requests. Raise `CannotListenError` if the port is in use."""
+        """Start listening. Raise `CannotListenError` if the port is in use."""
         site, tls = self.site, self._cluster.tls
         factory: Any = site
         if tls is not None:
@@ -49,7 +47,7 @@ class PeerPort:
         self._port = listen_alone(self._reactor, self._settings.listen.cluster, factory, BACKLOG)
 
     async def close(self) -> None:
-        """Take no more requests, and let those in progress finish."""
+        """Stop listening and drain in-flight requests."""
         await maybeDeferred(self._port.stopListening)
         await finish_site(self.site, PEER_GRACE_S, self._reactor)
 

@@ -27,7 +27,7 @@ class ReplicaParts:
         records, buckets, view = storage.records, storage.buckets, cluster.view
         keeper = ChunkKeeper(records, env.reactor)
         self.admission = AdmissionControl(settings.limits.background_latency, keeper)
-        """Limits background work while clients wait."""
+        """Throttles background work when client latency rises."""
         exchanges = ExchangeHistory()
         new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
         self.read_dependencies = ReadDependencies(

@@ -1,4 +1,4 @@
-"""Opens the disk of a node, and loads what is on it."""
+"""Opens a node's disk and loads its persistent state."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from dynamo.log import make_logger
 log = make_logger()
 
 COMMIT_S = 60.0
-"""Seconds of one commit after which further writes are refused, so that they cannot fill the
-memory. Until then the clients of a single node wait, as during a snapshot of its disk."""
+"""If a commit stalls this long, new writes are rejected to bound memory. Shorter stalls, such as a
+disk snapshot, only delay the clients of a single node."""
 
 
 class StorageParts:
-    """The disk, the records and buckets on it, and what the node remembers of itself.
+    """The storage layer: disk, records, bucket table and persistent node state.
 
-    `observe(stamp)` tells the hybrid clock of a version from another node.
+    `observe(stamp)` advances the hybrid logical clock past a timestamp from another node.
     """
 
     def __init__(

@@ -1,5 +1,5 @@
-"""The runner of all work that no client waits for, and the share of time that it gets.
+"""Scheduling and throttling of background work.
 
-Features plug in with a `task.Task`, and with `moved_state.MovedState`. The kernel's own tasks are
-in `dynamo.kernel.repair` and `dynamo.kernel.rebalance`.
+Features plug in through `task.Task` and `moved_state.MovedState`. The kernel's own tasks are in
+`dynamo.kernel.repair` and `dynamo.kernel.rebalance`.
 """

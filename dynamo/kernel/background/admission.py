@@ -1,28 +1,21 @@
-"""Limit how much time background work may use, so that clients do not have to wait (Dynamo §6.5).
+"""Admission control: throttles background work to protect client latency (Dynamo §6.5).
 
-As in the paper, the limit depends on the 99th percentile of recent client latencies. At the end of
-each second, `AdmissionControl` adjusts the share of time for background work:
+Each second, the fraction of time for background work (its share) is adjusted by AIMD (Chiu and
+Jain, 1989), based on the p99 of recent client latencies:
 
-- If clients waited too long in this second, or a queue overflowed, the share is halved. It never
-  falls below `FLOOR`, because repair must not stop.
-- If there were no client requests lately, background work gets all of the time.
-- If latencies are within the limit, the share grows by `INCREASE`.
-- Otherwise it stays. So a single slow request counts only once.
+- If latency exceeded the limit in that second, or a queue overflowed, the share is halved, down to
+  `FLOOR`: repair must not stop.
+- Without recent client requests, the share is 1.
+- If latency is within the limit, the share grows by `INCREASE`.
+- Otherwise it is unchanged, so that one slow request counts only once.
 
-This is additive increase and multiplicative decrease (Chiu and Jain, "Analysis of the Increase and
-Decrease Algorithms for Congestion Avoidance in Computer Networks", 1989).
+The limit is the lower of the configured target and `SLOWDOWN` times the baseline latency, because a
+target chosen for slow disks is too lax for fast ones. The baseline is measured in quiet seconds,
+which have almost no background work. Latency does not reflect throughput, so the share is capped at
+`BESIDE_STREAMS` during large uploads and downloads.
 
-The latency limit is the configured target, or `SLOWDOWN` times the usual latency if that is lower.
-A client that usually waits 10 ms notices 30 ms, although 30 ms is far below a target chosen for
-slow disks. The usual latency is measured in *quiet* seconds, which are those with almost no
-background work.
-
-The latency of a request does not show how fast its body travels. So while clients upload or
-download large files, the share is at most `BESIDE_STREAMS`.
-
-Some tasks restore lost copies or add capacity. They must end even if clients never pause, so
-`guaranteed_share` gives them a minimum share of the time. It starts small, because most of this
-work ends soon, and then grows up to a bound.
+Tasks that restore redundancy or add capacity must finish under any load, so they get a
+`guaranteed_share`. It starts small, because most such work is short, and then ramps up.
 """
 
 from __future__ import annotations
@@ -39,16 +32,14 @@ import attrs
 from dynamo.kernel.settings import TARGET_S
 
 FLOOR = 0.05
-"""Lowest share of time for background work."""
+"""Minimum fraction of time for background work."""
 
 BESIDE_STREAMS = 0.25
-"""Highest share while clients upload or download large files."""
+"""Maximum fraction of time for background work during large client uploads or downloads."""
 
 INCREASE = 0.02
-"""Growth of the share in each second with good latencies."""
 
 DECREASE = 0.5
-"""Factor for the share after a second with bad latencies."""
 
 SLOT_S = 1.0
 """Length of the period after which the share is adjusted, in seconds."""
@@ -57,43 +48,39 @@ SLOTS = 10
 """Number of periods that the percentile covers."""
 
 SLOWDOWN = 1.5
-"""Background work may raise the usual latency by this factor."""
+"""Factor by which background work may raise the baseline client latency."""
 
 LIMIT_MIN_S = 0.005
 """Lowest latency limit, in seconds. Clients do not notice smaller delays."""
 
 QUIET = 0.1
-"""A second counts as quiet if background work used at most this part of it."""
+"""A second counts towards the latency baseline if background work used at most this fraction."""
 
 USUAL_SLOTS = 10
-"""The usual latency is taken from this many quiet seconds."""
+"""Number of one-second samples that form the latency baseline."""
 
 USUAL_MIN = 100
-"""Fewest requests in these seconds from which a percentile is taken."""
+"""Minimum number of requests for a valid latency baseline."""
 
 USUAL_KEPT = 60
-"""Quiet seconds that are remembered. More are kept than used, because a long step can show later
-that some were not quiet."""
+"""Baseline samples retained. Spares are needed because a long step invalidates past samples."""
 
 RELEARN_S = 600.0
-"""After this many seconds without a quiet one, some others count as quiet too.
-
-These are seconds in which peers got only the smallest share. The load may have changed since, for
-example from day to night, and a large join can take hours.
-"""
+"""After this long without a baseline sample, seconds in which peers' background work was heavily
+throttled qualify too. A join can take hours, during which the client load changes."""
 
 PAUSE_MAX_S = 5.0
 """Longest pause after a step, in seconds. After that the load may have changed."""
 
 PER_DOUBLING = 8
-"""Latencies are counted in buckets, with this many for each doubling. So percentiles are accurate
-to about a tenth. The target is a bucket's bound, so comparing with it is exact."""
+"""Histogram buckets per doubling of latency (about 10 % resolution). The target is a bucket bound,
+so comparisons with it are exact."""
 
 DOUBLINGS_BELOW, DOUBLINGS_ABOVE = 6, 8
 
 
 class Streams(Protocol):
-    """The large bodies of clients: `dynamo.kernel.replica.chunk_leases.ChunkKeeper`."""
+    """Reports whether large client transfers are active. `ChunkKeeper` implements it."""
 
     def is_streaming(self) -> bool:
         """Return True if a client uploads or downloads chunks of this node."""
@@ -101,7 +88,7 @@ class Streams(Protocol):
 
 @attrs.define
 class _Slot:
-    """The events of one second."""
+    """Latency and load statistics for one second."""
 
     counts: list[int]
     """Number of requests in each latency bucket."""
@@ -117,14 +104,11 @@ class _Slot:
 
 
 class AdmissionControl:
-    """The limit on background work of one node.
-
-    `target` is in seconds. Each `now` is in seconds, and all of them come from the same clock.
-    """
+    """Computes the fraction of time that a node's background work may use. Times are in seconds."""
 
     def __init__(self, target: float = TARGET_S, streams: Streams | None = None) -> None:
         self._streams = streams
-        # `limit` is the latency that clients may see now. It is never above `target`.
+        # `limit` is the effective p99 latency limit, at most `target`.
         self.target = self.limit = target
         self._bounds = [
             target * 2 ** (i / PER_DOUBLING)
@@ -149,22 +133,21 @@ class AdmissionControl:
             slot.slowest = seconds
 
     def queue_overflowed(self, now: float) -> None:
-        """Note that a queue has more work than it can handle at once."""
+        """Record that a queue holds more than one batch of work."""
         self._advance(now)
         self._slots[-1].crowded = True
 
     def share(self, now: float) -> float:
-        """Return the part of the time that all background work may use, from `FLOOR` to 1."""
+        """Return the fraction of time that all background work may use, from `FLOOR` to 1."""
         self._advance(now)
         if self._streams is not None and self._streams.is_streaming():
             return min(self._share, BESIDE_STREAMS)
         return self._share
 
     def share_for_peers(self, now: float) -> float:
-        """Return the share for a peer whose background work causes requests here.
+        """Return the fraction of time granted to a peer's background requests.
 
-        This second and the next one do not count as quiet, because the peer's requests may slow
-        down clients.
+        This second and the next are excluded from the latency baseline.
         """
         share = self.share(now)
         self._last_served = now // SLOT_S
@@ -178,15 +161,14 @@ class AdmissionControl:
         granted: float = 1.0,
         guaranteed: float = 0.0,
     ) -> float:
-        """Return how many seconds a task must wait after a step that took `took` seconds.
+        """Return how long a task must pause after a step of `took` seconds.
 
-        `part` is the task's part of the share, above 0 and up to 1. `granted` is the share that a
-        peer allows, if the step caused work there too. The smaller share counts. `guaranteed` is
-        the minimum share of the task (`guaranteed_share`).
+        `part` is the task's fraction of the background time budget, `granted` a limit set by a peer
+        that the step loaded, and `guaranteed` the task's minimum (`guaranteed_share`).
         """
         share = self.effective_share(now, granted)
         self._slots[-1].worked += max(0.0, took)
-        # The step also ran in earlier seconds, which may have been taken for quiet ones.
+        # The step overlapped earlier seconds, which must leave the baseline.
         if took > QUIET * SLOT_S:
             self._take_back(int((now - took) // SLOT_S))
         if share >= 1.0:
@@ -199,10 +181,7 @@ class AdmissionControl:
         return max(FLOOR, min(self.share(now), granted))
 
     def p99(self, now: float) -> float | None:
-        """Return the 99th percentile of recent latencies in seconds, None without requests.
-
-        The result may be up to a tenth too high.
-        """
+        """Return the recent p99 latency in seconds (up to 10 % high), or None without requests."""
         self._advance(now)
         return self._lately()
 
@@ -212,7 +191,6 @@ class AdmissionControl:
         told = sum(counts)
         if told < least:
             return None
-        # Go from the fastest bucket up to the one with the 99th percentile.
         rank = told - told // 100
         for bound, count in zip(self._bounds, counts, strict=True):
             rank -= count
@@ -224,10 +202,7 @@ class AdmissionControl:
         return self._percentile(slot.counts for slot in self._slots)
 
     def _advance(self, now: float) -> None:
-        """Close all seconds that have ended, and adjust the share after each.
-
-        After a long time without calls, all recent latencies are forgotten.
-        """
+        """Close the one-second slots that have elapsed, adjusting the time budget after each."""
         second = int(now // SLOT_S)
         if self._second is None:
             self._second = self._last_quiet = second
@@ -243,7 +218,7 @@ class AdmissionControl:
             self._begin_slot()
 
     def _learn(self, second: int) -> None:
-        """Use the second that ends to measure the usual latency, if it was quiet."""
+        """Add the elapsed second to the latency baseline if background work was nearly idle."""
         latest = self._slots[-1]
         if latest.worked > QUIET * SLOT_S or not any(latest.counts):
             return
@@ -257,10 +232,8 @@ class AdmissionControl:
         self._set_limit()
 
     def _take_back(self, first: int) -> None:
-        """Stop counting seconds from `first` on as quiet.
-
-        A long step was running in them, or the clock was set back.
-        """
+        """Drop baseline samples from second `first` on, after a long step or a backward clock
+        jump."""
         if self._quiet and self._quiet[-1][0] >= first:
             while self._quiet and self._quiet[-1][0] >= first:
                 self._quiet.pop()
@@ -295,14 +268,11 @@ WINDOW_S = 60.0
 """Time over which a rate is measured, in seconds."""
 
 EVERY_S = 1.0
-"""Shortest time between two counts that are kept, in seconds."""
+"""Minimum interval between retained samples."""
 
 
 class RateMeter:
-    """The growth of a count per second, over the last `WINDOW_S` seconds.
-
-    Counts may be added at any time. All times are in seconds.
-    """
+    """The rate of a cumulative counter over the last `WINDOW_S` seconds."""
 
     def __init__(self, now: float, count: int) -> None:
         self._looks = deque([(now, count)])
@@ -316,7 +286,6 @@ class RateMeter:
             looks.popleft()
 
     def per_second(self, now: float) -> float:
-        """Return the growth per second up to now, as far as counts were added."""
         looks = self._looks
         while len(looks) > 1 and looks[1][0] <= now - WINDOW_S:
             looks.popleft()
@@ -325,21 +294,18 @@ class RateMeter:
 
 
 FIRST = 0.1
-"""Guaranteed share of a task that has just got work."""
+"""Initial fraction of time guaranteed to a task that restores redundancy or capacity."""
 
 FULL = 0.5
-"""Guaranteed share after `GROWTH_S` seconds, and from then on."""
 
 GROWTH_S = 30.0
-"""Seconds in which the guaranteed share grows evenly from `FIRST` to `FULL`."""
+"""Seconds over which the guaranteed fraction ramps from `FIRST` to `FULL`."""
 
 
 def guaranteed_share(waited: float, tasks: float = 1) -> float:
-    """Return the minimum share of one task that restores copies or capacity.
+    """Return the minimum fraction of time for a task that restores redundancy or capacity.
 
-    `waited` says for how many seconds there has been work. `tasks` is the number of such tasks that
-    are busy, at least 1. They divide the guaranteed share evenly, so that none of them starves
-    another.
+    `waited` is how long it has had work. The guarantee is split evenly among `tasks` busy tasks.
     """
     grown = min(max(0.0, waited) / GROWTH_S, 1.0)
     return (FIRST + (FULL - FIRST) * grown) / tasks

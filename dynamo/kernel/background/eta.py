@@ -1,9 +1,7 @@
-"""Predict when a task will end that pauses between its steps.
+"""Estimates the completion time of a throttled background task.
 
-Pauses become longer when clients are busy, so the elapsed time says little about the remaining
-time. The time spent in steps is much more stable. So there are two predictions. `WorkEstimate`
-tells how many seconds of steps are left. `seconds_until` tells how long these take, given the share
-of time that the task gets.
+Elapsed time is a poor predictor, because pauses vary with client load. `WorkEstimate` therefore
+predicts the remaining active time, and `seconds_until` adds the expected pauses.
 """
 
 from __future__ import annotations
@@ -13,24 +11,18 @@ from collections import deque
 from dynamo.kernel.background.admission import GROWTH_S, guaranteed_share
 
 WINDOW_S = 20.0
-"""Seconds of steps from which the cost of a unit is taken."""
+"""Seconds of active time over which the cost per unit of work is averaged."""
 
 
 class WorkEstimate:
-    """A prediction of the remaining work from the work so far.
-
-    All times are seconds spent in steps.
-    """
+    """Extrapolates a task's remaining active time, excluding pauses, from its progress."""
 
     def __init__(self, done: int = 0) -> None:
         self._worked = 0.0
         self._samples = deque([(0.0, done)])
 
     def add_step(self, took: float, done: int) -> None:
-        """Note a step of `took` seconds, after which `done` units are done.
-
-        If `done` is lower than before, the work has started again.
-        """
+        """Record a step's duration and the cumulative progress. A decrease resets the estimate."""
         self._worked += max(0.0, took)
         samples = self._samples
         if done < samples[-1][1]:
@@ -41,14 +33,10 @@ class WorkEstimate:
             samples.popleft()
 
     def left(self, units: int, running: float = 0.0) -> float | None:
-        """Return how many seconds of steps the remaining `units` need.
+        """Return the active seconds needed for `units` more, or None if there is no progress yet.
 
-        None if no unit was ever done.
-
-        `running` is the age of a step that has not ended yet.
-
-        Units may be finished in groups. So the time spent since the last group counts towards the
-        next one. If it is more than the next units should take, the same time again is expected.
+        `running` is the age of the current step. Units may complete in batches, so time spent since
+        the last progress is credited, and is also the lower bound of the estimate.
         """
         (first, had), (last, has) = self._samples[0], self._samples[-1]
         if not units:
@@ -60,14 +48,12 @@ class WorkEstimate:
 
 
 def seconds_until(work: float, waited: float, tasks: float, share: float) -> float:
-    """Return how many seconds pass until `work` seconds of steps are done, with pauses.
+    """Return the elapsed time needed for `work` active seconds at the time fraction `share`.
 
-    `waited` and `tasks` are passed to `dynamo.kernel.background.admission.guaranteed_share`,
-    because the share grows with them. `share` is the share of time that the task gets now, above 0
-    and up to 1. It is assumed to stay the same.
+    `waited` and `tasks` are the arguments of `guaranteed_share`, which may raise that fraction.
     """
     seconds = 0.0
-    # The guaranteed share grows at first, so go on second by second until it is constant.
+    # Integrate second by second while the guaranteed share is ramping up.
     while waited + seconds < GROWTH_S:
         now = max(share, guaranteed_share(waited + seconds + 0.5, tasks))
         if work <= now:

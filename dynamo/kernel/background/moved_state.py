@@ -1,4 +1,4 @@
-"""The seam for state of features that has to reach a new owner before the records do."""
+"""Extension point for feature state that must reach a partition's new owner before its records."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dynamo.kernel.interfaces import ClusterView
 
 
 class MovedState(Protocol):
-    """State that a member keeps beside the records of its partitions, and that moves with them.
+    """Per-partition state that is transferred along with the partition's records.
 
     Implemented by `dynamo.features.conditional_writes.take_over.ProposalTakeOver`.
     """
@@ -23,19 +23,18 @@ class MovedState(Protocol):
 
 @attrs.define(eq=False)
 class StateSources:
-    """The members whose state this node has copied for one recovery, or one change of owners."""
+    """Tracks from which members `MovedState` was copied during one recovery or ring change."""
 
     view: ClusterView
     states: Sequence[MovedState]
     copied: set[str] = attrs.field(factory=set)
 
     def begin_anew(self) -> None:
-        """Forget all sources, also those that are being asked now."""
+        """Reset the set of copied members, discarding the results of requests in flight."""
         self.copied = set()
 
     async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
-        """Copy the state of the members that are not `copied` yet. Return the error of each one
-        that failed."""
+        """Copy the state of members not yet in `copied`. Return the errors by member."""
         copied, wanted = self.copied, set(names)
         if wanted <= copied:
             return {}

@@ -1,17 +1,14 @@
-"""Runs all background work of a node, in bounded steps, so that clients hardly notice it.
+"""The scheduler of a node's background tasks.
 
-Each kind of work is a `Task`. The runner calls its `step()`, which does a bounded piece of work and
-returns True if there is more to do. A busy task gets its next step soon. An idle one waits until it
-is woken or its pause ends. A task that fails is tried again after a pause, which doubles each time.
+A `Task` does a bounded amount of work in `step()` and returns True if more remains. An idle task
+waits until it is woken or its interval elapses. A failed step is retried with exponential backoff.
 
-Clients come first (Dynamo §6.5). After each step the task pauses, in proportion to the time that
-the step took. `dynamo.kernel.background.admission` decides how long, by how long clients wait. So
-all tasks together keep to a share of the time, which they divide by weight. A step that finds
-nothing to do costs no pause. Waiting for a disk or a peer counts as time used, because it is their
-time too. A step that copies a large file makes its pauses between the chunks (`Runner.give_way`).
+After each productive step, the task pauses in proportion to the step's duration, including waits
+for disks and peers. `dynamo.kernel.background.admission` sets the overall time budget, which busy
+tasks divide by weight. Long steps also pause between chunks (`Runner.give_way`).
 
-A task that restores lost copies or adds capacity has a guaranteed share, so that it ends under any
-load. An operator can also hurry a task. It then makes no pauses until its work is done.
+Tasks that restore redundancy or add capacity have a guaranteed minimum. An operator can `hurry` a
+task, which disables throttling until its work is done.
 """
 
 from __future__ import annotations
@@ -38,8 +35,7 @@ from dynamo.runtime.stalls import running, timed
 PAUSE_MAX_S = 60.0
 
 IDLE_BEAT_S = 1.0
-"""Idle tasks are stepped together, at multiples of these seconds. To wake a process that sleeps
-costs more than such a step."""
+"""Idle tasks are polled on a common tick, because waking the process costs more than the poll."""
 
 SLICE_S = 0.05
 """Seconds for which a long step works between two pauses."""
@@ -58,10 +54,10 @@ class TaskRun:
     eta: WorkEstimate
     restoring_since: float | None = None
     hurried: bool = False
-    """An operator wants this task done without pauses."""
+    """True if an operator has disabled throttling for this task."""
 
     faults: int = 0
-    """Steps that failed since the last one that did not."""
+    """Number of consecutive failed steps."""
 
     running: Deferred[bool] | None = None
     """The step that is in progress."""
@@ -74,27 +70,26 @@ class TaskRun:
 
     paused: bool = False
     busy: bool = False
-    """The last step said that there is more to do."""
+    """True if the last step reported more work."""
 
     steps: int = 0
     began: float = 0.0
-    """Time when the last step began."""
 
     worked: float = 0.0
-    """Seconds that the last step has worked, without its pauses, up to `working_since`."""
+    """Active seconds of the latest step up to `working_since`."""
 
     working_since: float = 0.0
     """Time when the last step began, or when its last pause ends."""
 
     not_before: float = 0.0
-    """Time when the pause ends that the last step cost."""
+    """End of the current throttling pause."""
 
     def counts(self) -> tuple[int, int | None]:
         """Return how much is done, and how much is left (None if unknown)."""
         return self.task.progress() or (self.steps, None)
 
     def seconds_worked(self, now: float) -> float:
-        """Return for how long the last step has worked, without its pauses."""
+        """Return the active time of the latest step, excluding pauses."""
         return self.worked + max(0.0, now - self.working_since)
 
     @property
@@ -113,32 +108,30 @@ class TaskStatus:
     state: State
     done: int
     left: int | None
-    """None if unknown."""
 
     rate: float
     """Units done per second, over the last minute."""
 
     seconds_left: float | None = None
-    """None if unknown."""
 
     guaranteed: float = 0.0
-    """The share of time that the task has however long clients wait, from 0 to 1."""
+    """The fraction of time that the task gets regardless of client latency."""
 
     hurried: bool = False
 
 
 @attrs.frozen
 class ThrottleStatus:
-    """The share of time that background work may use now, and the reason for it."""
+    """The current time budget of background work, and the latencies that determine it."""
 
     share: float
-    """The share of time for all tasks together, from 0 to 1."""
+    """Fraction of time for all background tasks together."""
 
     foreground_p99: float | None
-    """The 99th percentile of the clients' waiting times in seconds, or None without requests."""
+    """p99 client latency in seconds, or None without requests."""
 
     target: float
-    """The limit for that percentile, in seconds. Above it the share shrinks."""
+    """The p99 latency above which background work is throttled."""
 
 
 class NodeCondition(Protocol):
@@ -155,7 +148,7 @@ class NodeCondition(Protocol):
 
 
 class Runner:
-    """The supervisor of all background tasks. `admission` is told how long clients wait."""
+    """Schedules background tasks within the time budget that `admission` sets."""
 
     def __init__(
         self, clock: IReactorTime, admission: AdmissionControl, node: NodeCondition
@@ -190,7 +183,7 @@ class Runner:
                 self.wake(name)
 
     def wake(self, name: str) -> None:
-        """Step a task as soon as its last pause allows, because there is something to do."""
+        """Schedule a task's next step as soon as throttling allows."""
         run = self._runs.get(name)
         if run is None or self._stopping:
             return
@@ -201,12 +194,12 @@ class Runner:
             self._later(run, self._wait(run))
 
     async def give_way(self, name: str) -> None:
-        """Pause within a long step. All coroutines of the step share one pause."""
+        """Apply throttling within a long step. All coroutines of the step share one pause."""
         run, now = self._runs[name], self._clock.seconds()
         if run.running is None:
             return
         if now - run.working_since >= SLICE_S:
-            # Changes of the ring wait for steps in progress, so each long step has to end.
+            # Ring changes wait for running steps, so a long step must not starve.
             self._set_pause(run, now, guaranteed_share(now - run.began, self._restoring(run)))
         if wait := self._wait(run):
             await deferLater(self._clock, wait)  # type: ignore[arg-type]
@@ -220,7 +213,7 @@ class Runner:
             if run.running is not None:
                 run.running.cancel()
 
-    # For operators.
+    # Operator controls.
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -233,20 +226,14 @@ class Runner:
         return tuple(run.task.name for run in self._runs.values() if run.paused)
 
     def pause(self, name: str) -> None:
-        """Start no more steps of a task until `resume`. A step in progress still ends.
-
-        Raises `KeyError` if there is no such task.
-        """
+        """Stop scheduling a task until `resume`. Raises `KeyError` for an unknown task."""
         run = self._runs[name]
         run.paused = True
         if run.timer is not None and run.timer.active():
             run.timer.cancel()
 
     def resume(self, name: str) -> None:
-        """Go on with a paused task at once. If the task was hurried, it makes pauses again.
-
-        Raises `KeyError` if there is no such task.
-        """
+        """Undo `pause` or `hurry`. Raises `KeyError` for an unknown task."""
         run = self._runs[name]
         run.hurried = False
         if not run.paused:
@@ -256,10 +243,8 @@ class Runner:
             self._later(run, self._wait(run))
 
     def hurry(self, name: str) -> None:
-        """Step a task without pauses until its work is done, or until `resume`.
-
-        Raises `KeyError` if there is no such task.
-        """
+        """Run a task unthrottled until it is done or resumed. Raises `KeyError` for an unknown
+        task."""
         run = self._runs[name]
         self.resume(name)
         run.hurried, run.not_before = True, 0.0
@@ -281,10 +266,7 @@ class Runner:
         )
 
     def seconds_left(self, name: str) -> float | None:
-        """Return the seconds until a task has done all that it can do now.
-
-        None if that is unknown or the task is paused. Raises `KeyError` if there is no such task.
-        """
+        """Estimate when a task will finish its unblocked work. None if unknown or paused."""
         run, now = self._runs[name], self._clock.seconds()
         left = run.task.due()
         if left is None or run.paused:
@@ -300,7 +282,6 @@ class Runner:
         return round(seconds_until(work, waited, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
-        """Return what all tasks together may use at this moment."""
         now, admission = self._clock.seconds(), self._admission
         return ThrottleStatus(admission.share(now), admission.p99(now), admission.limit)
 
@@ -308,7 +289,7 @@ class Runner:
         """Return the number of steps of each task, including those that failed."""
         return {run.task.name: run.steps for run in self._runs.values()}
 
-    # Stepping.
+    # Scheduling.
 
     def _later(self, run: TaskRun, seconds: float) -> None:
         if run.timer is not None and run.timer.active():
@@ -317,29 +298,29 @@ class Runner:
             run.timer = self._clock.callLater(seconds, self._begin, run)
 
     def _wait(self, run: TaskRun) -> float:
-        """Return how many seconds of its last pause a task still has to wait."""
+        """Return the remaining seconds of a task's throttling pause."""
         # The bound matters if the clock is set back during a pause.
         return min(max(0.0, run.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
     def _rest(self, run: TaskRun) -> float:
-        """Return the seconds until the last beat within the pause of an idle task."""
+        """Return an idle task's polling delay, rounded down to the common tick."""
         if run.task.idle_s < IDLE_BEAT_S:
             return run.task.idle_s
         past_beat = (self._clock.seconds() - self._began + run.task.idle_s) % IDLE_BEAT_S
-        # A step that ended just before a beat must not be repeated at that beat.
+        # A step that ended just before a tick must not run again at that tick.
         return run.task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else run.task.idle_s
 
     @timed
     def _begin(self, run: TaskRun) -> None:
         run.woken = False
-        running(run.task.name)  # A turn of the reactor that takes long is then blamed on this task.
+        running(run.task.name)  # Attributes a slow reactor iteration to this task.
         run.running = Deferred.fromCoroutine(self._step(run))
         run.running.addCallbacks(
             self._stepped, self._failed, callbackArgs=(run,), errbackArgs=(run,)
         )
 
     async def _step(self, run: TaskRun) -> bool:
-        """Do one step, measure it, and set the pause that it costs."""
+        """Run and time one step, then compute its throttling pause."""
         began = run.began = run.working_since = self._clock.seconds()
         run.worked = 0.0
         try:
@@ -359,7 +340,8 @@ class Runner:
         return more
 
     def _set_pause(self, run: TaskRun, now: float, least: float = 0.0) -> None:
-        """Set the pause for the work since the last one. The task's share is at least `least`."""
+        """Compute the pause owed for work since the last one, at a time fraction of at least
+        `least`."""
         if self._node.is_crowded():
             self._admission.queue_overflowed(now)
         took, least = now - run.working_since, max(least, self._guaranteed(run, now))
@@ -368,15 +350,15 @@ class Runner:
         run.not_before = run.working_since = now + max(pause, self._wait(run))
 
     def _may_run(self, task: Task) -> bool:
-        """Return False if a task has to wait until this node is a member.
+        """Return False if the task must wait until this node has joined.
 
-        Another node may have taken this one's name while it was away. The others may have forgotten
-        deletes since, so the old files here must not reach them.
+        The node may have been replaced while it was down. Its stale records could then resurrect
+        files whose tombstones were purged.
         """
         return not task.needs_membership or self._node.is_member()
 
     def _guaranteed(self, run: TaskRun, now: float) -> float:
-        """Return the share of time that a task has however long clients wait, from 0 to 1."""
+        """Return the fraction of time that a task gets regardless of client latency."""
         if run.hurried:
             return 1.0
         if run.restoring_since is None:
@@ -384,7 +366,7 @@ class Runner:
         return guaranteed_share(now - run.restoring_since, self._restoring(run))
 
     def _restoring(self, run: TaskRun) -> int:
-        """Return how many busy tasks restore copies or capacity, including `run`."""
+        """Count the busy tasks that restore redundancy or capacity, including `run`."""
         return 1 + sum(
             other.restoring_since is not None and other.busy and not other.paused
             for other in self._runs.values()
@@ -392,7 +374,7 @@ class Runner:
         )
 
     def _part(self, run: TaskRun) -> float:
-        """Return the part of the common share that belongs to `run`, above 0 and up to 1."""
+        """Return the task's weighted fraction of the background time budget."""
         all_busy = sum(
             other.task.weight
             for other in self._runs.values()

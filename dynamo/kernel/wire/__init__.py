@@ -1,5 +1,4 @@
-"""The formats of messages between nodes, of rows on disk, and of tokens for clients.
+"""The wire formats of inter-node messages and of clients' context tokens.
 
-Batches, datagrams, rows and context tokens begin with a format byte, so that later versions can
-recognise them.
+Batches and tokens begin with a format byte, so that the formats can evolve.
 """

@@ -40,9 +40,9 @@ def encode_batch(batch: Sequence[PeerMessage], origin: MessageOrigin | None = No
 
 
 class BatchDecoder(Generic[M]):
-    """Decodes batches whose messages are all of one of the `groups`, which it tries in order.
+    """Decodes a batch against each group of message types in turn, until one matches.
 
-    Raises `TypeError` if two messages of a group have the same tag.
+    Raises `TypeError` if two types in a group have the same tag.
     """
 
     def __init__(self, *groups: Sequence[type[M]]) -> None:

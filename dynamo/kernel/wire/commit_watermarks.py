@@ -1,13 +1,11 @@
-"""Detect that a node's disk was restored to an earlier state.
+"""Detects that a node's disk was rolled back to a snapshot or backup.
 
-A data directory numbers its commits. Each message of a node says after which commit it was sent.
-Peers remember the highest number for each start of the node's process, and tell the node when it
-starts again. If its directory is at a lower commit than that, the directory was rolled back to a
-snapshot or a backup. The same holds if the node has run on another directory since, for example
-because its disk was not mounted.
+Every message carries its sender's last commit number. Peers remember the highest number per process
+start and report it when the node restarts. A data directory at a lower commit was rolled back. The
+same applies if the node has since run on another directory, as with an unmounted disk.
 
-Such a node must not continue with the counters on its disk, because it would give out dots a second
-time (riak_kv issue 679). It also no longer holds all writes that it acknowledged.
+Such a node must not resume its stored counters, because it would reissue dots (riak_kv issue 679).
+It has also lost acknowledged writes.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ BOOTS_MAX = 4
 
 
 class MessageOrigin(msgspec.Struct, frozen=True, array_like=True):
-    """The sender of a message, and the state of its disk at that time."""
+    """The sender header of a peer message: who sent it, and at which commit."""
 
     name: str
     directory: int
@@ -38,7 +36,8 @@ class MessageOrigin(msgspec.Struct, frozen=True, array_like=True):
     """Incarnation of the member, which rises with each start."""
 
     number: int = 0
-    """Number of the message within the incarnation (`dynamo.kernel.quorum.barriers`)."""
+    """Sequence number within the incarnation, used for fencing
+    (`dynamo.kernel.quorum.barriers`)."""
 
     layout: int = 0
     """Version of the layout that the member uses."""
@@ -49,15 +48,12 @@ class CommitWatermarks:
     """The highest commit that was seen from each member."""
 
     by_name: dict[str, dict[str, MessageOrigin]] = attrs.field(factory=dict)
-    """For each member, the message with the highest commit from each of its starts, the latest
-    start last."""
+    """The header with the highest commit, per member and process start (most recent start last)."""
 
     news: dict[str, MessageOrigin] = attrs.field(factory=dict)
-    """For each member, the newest message that is not stored on disk yet. The code that stores it
-    removes it here."""
+    """Each member's newest watermark that is not yet persisted. The writer removes the entry."""
 
     def record_message(self, origin: MessageOrigin) -> None:
-        """Note that a message from this origin has arrived."""
         boots = self.by_name.setdefault(origin.name, {})
         seen = boots.get(origin.boot)
         if seen is None:
@@ -68,7 +64,7 @@ class CommitWatermarks:
             boots[origin.boot] = self.news[origin.name] = origin
 
     def seen_of(self, name: str) -> tuple[MessageOrigin, ...]:
-        """Return what was seen of a member, for the answer to its hello."""
+        """Return a member's watermarks, which are sent in the response to its `hello`."""
         return tuple(self.by_name.get(name, {}).values())
 
 
@@ -83,5 +79,5 @@ def was_rolled_back(mine: MessageOrigin, seen: Iterable[MessageOrigin]) -> bool:
 def _is_later(other: MessageOrigin, mine: MessageOrigin) -> bool:
     if other.directory == mine.directory:
         return other.commit > mine.commit
-    # A new directory has incarnation 0, and then claims a higher one than the one before it had.
+    # A new directory starts at incarnation 0, then claims one above its predecessor's.
     return other.incarnation > mine.incarnation > 0

@@ -1,10 +1,8 @@
-"""Context tokens: the causal context of a file, as opaque text that clients send back.
+"""Context tokens: a file's causal context as an opaque string that clients send back on writes.
 
-A token is unpadded base64url of a format byte, a signature of 16 bytes, and the context in msgpack.
-The signature is a keyed BLAKE2b hash (RFC 7693) of the context, the bucket id and the key.
-
-Only members know the signing key. So clients cannot claim counters that no node has given out.
-Records would keep such counters for ever, because a merge takes the higher counter.
+A token is unpadded base64url of a format byte, a 16-byte MAC and the context in msgpack. The MAC is
+keyed BLAKE2b (RFC 7693) over the context, bucket id and key. It stops clients from forging
+counters, which would persist forever because a merge keeps the maximum.
 """
 
 from __future__ import annotations
@@ -26,10 +24,8 @@ FORMAT = 2
 """First byte of each signed token."""
 
 COUNTER_LIMIT = 2**63
-"""All counters are lower than this."""
 
 ACTORS_MAX = 1024
-"""Most actors in a token."""
 
 ACTOR_CHARS_MAX = 256
 TOKEN_CHARS_MAX = 16384
@@ -45,14 +41,14 @@ def signing_key(secret: bytes) -> bytes:
 
 
 class Seal(NamedTuple):
-    """A way to sign tokens: their first byte, the key, and the bytes of the signature."""
+    """A token signing scheme: format byte, key and MAC length."""
 
     form: int
     secret: bytes
     size: int = _SIGNATURE_BYTES
 
     def head(self, packed: bytes, bucket_id: bytes, key: str) -> bytes:
-        """Return the bytes that come before the context `packed` in a token for this file."""
+        """Return the format byte and MAC that precede the encoded context in a token."""
         # The length separates the bucket id from the key, so two files never give the same bytes.
         signed = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + packed
         said = hashlib.blake2b(signed, key=self.secret, digest_size=self.size, person=b"context")
@@ -60,17 +56,17 @@ class Seal(NamedTuple):
 
 
 class LayoutHolder(Protocol):
-    """The source of the present layout. `ClusterView` is one."""
+    """A source of the current layout, such as `ClusterView`."""
 
     @property
     def layout(self) -> Layout: ...
 
 
 class ContextTokens:
-    """Makes and checks the context tokens of one cluster.
+    """Issues and verifies context tokens.
 
-    The first of `secrets` signs, and all are accepted. So a secret can be changed one node at a
-    time. None stands for the random key in the layout, which counts in a cluster without a secret.
+    The first of `secrets` signs and any verifies, which allows rolling rotation. None selects the
+    random key in the layout, for clusters without a secret.
     """
 
     def __init__(self, secrets: Sequence[str | None], view: LayoutHolder) -> None:
@@ -78,37 +74,30 @@ class ContextTokens:
         self._holder = view
 
     def use_secrets(self, secrets: Sequence[str | None]) -> None:
-        """Sign with the first of these secrets from now on, and accept all."""
         self._own = [None if secret is None else signing_key(secret.encode()) for secret in secrets]
 
     def layout_keys(self) -> list[bytes]:
-        """Return the keys that count without a secret."""
+        """Return the signing keys of a cluster that has no secret."""
         return [self._holder.layout.shared_key]
 
     def own_seal(self) -> Seal:
-        """Return the way in which this node signs tokens now."""
+        """Return the scheme with which this node signs new tokens."""
         return Seal(FORMAT, self._own[0] or self.layout_keys()[0])
 
     def accepted_seals(self) -> list[Seal]:
-        """Return the ways in which a valid token may be signed."""
+        """Return the signing schemes that this node accepts."""
         return [
             Seal(FORMAT, k) for key in self._own for k in ([key] if key else self.layout_keys())
         ]
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:
-        """Return a token for `context`.
-
-        It is valid only for this key in the bucket with this id.
-        """
+        """Return a token for `context` that is valid only for this bucket and key."""
         packed = _encoder.encode(dict(context))
         raw = self.own_seal().head(packed, bucket_id, key) + packed
         return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
-        """Return the context in a token.
-
-        Raises `BadRequest` if the token is not valid for this file.
-        """
+        """Return a token's context. Raises `BadRequest` if the token is invalid for this file."""
         if len(token) > TOKEN_CHARS_MAX:
             raise _bad("The context is too long. This cluster did not give it out.")
         try:

@@ -1,7 +1,7 @@
-"""The messages by which members agree on the next layout, and on purging a tombstone.
+"""Messages for layout consensus (Paxos) and for tombstone garbage collection.
 
-`dynamo.kernel.membership.layout.service` answers the former, and
-`dynamo.kernel.replica.tombstone_responder` the latter.
+They are handled by `dynamo.kernel.membership.layout.service` and
+`dynamo.kernel.replica.tombstone_responder`.
 """
 
 from __future__ import annotations
@@ -15,20 +15,18 @@ TOMBSTONES = Lane(1)
 
 
 class LayoutReply(PeerReply, frozen=True, tag=40):
-    """The reply to each of the layout requests."""
-
     layout: Layout
-    """The layout that the peer uses. If the peer has voted yes, usually only its version and birth
-    are filled in (`vote`)."""
+    """The peer's layout. A positive vote usually carries only its version and lineage id
+    (`vote`)."""
 
     promise: AcceptorState = AcceptorState()
-    """The peer's promise and vote for the next layout."""
+    """The peer's Paxos acceptor state for the next layout."""
 
     yes: bool = True
-    """True if the peer did what it was asked."""
+    """True if the peer granted the request."""
 
     forgot: bool = False
-    """True if the peer may have promised more and lost that with its disk."""
+    """True if the peer may have lost earlier Paxos promises with its disk."""
 
 
 class LayoutRead(PeerRequest[LayoutReply], frozen=True, tag=40):
@@ -38,7 +36,7 @@ class LayoutRead(PeerRequest[LayoutReply], frozen=True, tag=40):
 
 
 class LayoutPrepare(PeerRequest[LayoutReply], frozen=True, tag=41):
-    """Ask for a promise to refuse lower ballots for the layout `version`."""
+    """Paxos phase 1: request a promise to reject lower ballots for layout `version`."""
 
     lane = VOTES
 
@@ -47,7 +45,7 @@ class LayoutPrepare(PeerRequest[LayoutReply], frozen=True, tag=41):
 
 
 class LayoutAccept(PeerRequest[LayoutReply], frozen=True, tag=42):
-    """Ask the peer to accept `value`, unless it has promised a higher ballot."""
+    """Paxos phase 2: accept `value`, unless a higher ballot was promised."""
 
     lane = VOTES
 
@@ -56,7 +54,7 @@ class LayoutAccept(PeerRequest[LayoutReply], frozen=True, tag=42):
 
 
 class LayoutLearn(PeerRequest[LayoutReply], frozen=True, tag=43):
-    """Tell the peer a layout that was decided."""
+    """Announce a decided layout to the peer."""
 
     lane = VOTES
 
@@ -64,11 +62,7 @@ class LayoutLearn(PeerRequest[LayoutReply], frozen=True, tag=43):
 
 
 def vote(layout: Layout, promise: AcceptorState, yes: bool, forgot: bool) -> LayoutReply:
-    """Return an acceptor's reply without what the proposer knows already.
-
-    If the answer is yes, the proposer knows the layout and the value that it asked to accept. In a
-    large cluster, sending them back would add up.
-    """
+    """Build an acceptor's reply, omitting the large layouts that the proposer already has."""
     if not yes or layout.version >= promise.version:
         return LayoutReply(layout, promise, yes, forgot)
     # The acceptor has just accepted this value, which the proposer knows.
@@ -85,7 +79,7 @@ class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
     """The reply to `TombstoneCheck`, `TombstoneFence` and `TombstonePurge`."""
 
     yes: tuple[bool, ...]
-    """Answers for the keys, in order."""
+    """One result per requested key, in order."""
 
 
 class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
@@ -105,20 +99,18 @@ class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
 
 
 class TombstoneDrainReply(PeerReply, frozen=True, tag=31):
-    """The reply to `TombstoneDrain`."""
-
     ended: bool
-    """True if all work has ended that began before the moment in question."""
+    """True if all operations that began before the requested barrier have finished."""
 
     mark: int
-    """The present moment."""
+    """The peer's current barrier position."""
 
     fence: MessageOrigin
-    """Requests that the peer sends from now on are not below this fence."""
+    """A fencing token that all future requests of the peer satisfy."""
 
 
 class TombstoneDrain(PeerRequest[TombstoneDrainReply], frozen=True, tag=31):
-    """Ask if all work has ended that began before the peer's moment `mark`. 0 stands for now."""
+    """Ask whether the peer's operations that began before barrier `mark` (0: now) have finished."""
 
     lane = TOMBSTONES
 
@@ -127,10 +119,7 @@ class TombstoneDrain(PeerRequest[TombstoneDrainReply], frozen=True, tag=31):
 
 
 class TombstoneFence(PeerRequest[TombstoneCheckReply], frozen=True, tag=32):
-    """Tell the peer to refuse requests below these fences, and ask if each key is untouched.
-
-    A key is untouched if nothing happened to it since the `TombstoneCheck` of the same round.
-    """
+    """Install fencing tokens, and ask whether each key is unchanged since `TombstoneCheck`."""
 
     lane = TOMBSTONES
 

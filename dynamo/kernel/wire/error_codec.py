@@ -1,4 +1,4 @@
-"""Send errors between nodes as replies, and raise them again at the receiver."""
+"""Converts exceptions to inter-node error replies and back."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ batch."""
 
 
 def encode_error(error: DynamoError) -> ErrorReply:
-    """Return the reply that stands for this error."""
     if isinstance(error, MissingChunks):
         return ErrorReply(error.code, str(error), digests=error.digests)
     if isinstance(error, QuorumNotMet):
@@ -42,7 +41,6 @@ def encode_error(error: DynamoError) -> ErrorReply:
 
 
 def decode_error(peer: str, reply: ErrorReply) -> DynamoError:
-    """Return the error that a reply from `peer` stands for."""
     if reply.code == MissingChunks.code:
         return MissingChunks(reply.digests)
     if reply.code == QuorumNotMet.code and len(reply.numbers) == 2 and len(reply.texts) == 2:

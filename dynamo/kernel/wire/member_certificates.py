@@ -1,11 +1,8 @@
-"""The certificates with which members prove to each other that they belong to one cluster.
+"""Certificates for mutual TLS between members.
 
-All members derive the same certificate authority (CA) from the cluster's secret. With it each
-process signs a certificate for a key of its own, which it makes anew at each start. So there are no
-files to create or to distribute, and a stranger without the secret cannot make a certificate.
-
-The certificates are valid until 2120, because a member whose clock is wrong must still be able to
-talk to others.
+All members derive the same CA from the cluster secret. At each start, a process generates a key and
+signs its own certificate with that CA, so there are no files to distribute. Certificates are valid
+until 2120, so that a member with a wrong clock can still connect.
 """
 
 from __future__ import annotations
@@ -26,10 +23,7 @@ _BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC
 
 
 def certified_name(member: str) -> str:
-    """Return the name in a member's certificate.
-
-    It is a hash, because a member's name may be any text, and a certificate's name may not.
-    """
+    """Return a member's certificate common name: a hash, as member names are arbitrary text."""
     return hashlib.blake2b(member.encode(), digest_size=16, person=b"member name").hexdigest()
 
 
@@ -72,10 +66,8 @@ def _authority_key(secret: str, cluster: str) -> Ed25519PrivateKey:
 
 
 def _authority_name(key: Ed25519PrivateKey) -> x509.Name:
-    """Return a name that no other CA has.
-
-    A member may know several secrets. OpenSSL finds the CA of a certificate by its name.
-    """
+    """Return a name unique to this CA key. OpenSSL looks up CAs by name, and several are trusted
+    during secret rotation."""
     digest = hashlib.blake2b(key.public_key().public_bytes_raw(), digest_size=16)
     return _name(digest.hexdigest())
 

@@ -1,4 +1,4 @@
-"""Information that a node gives about itself to other nodes."""
+"""`NodeInfo`: the state that a node reports to its peers in a `hello` response."""
 
 from __future__ import annotations
 
@@ -16,29 +16,27 @@ from dynamo.kernel.wire.traffic import TrafficReport
 
 
 class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The space on the file system that has a node's data, in bytes."""
+    """Capacity and free space of a node's data file system, in bytes."""
 
     size: int
 
     free: int
-    """The space that the node can still use."""
 
     id: str = ""
-    """It is equal for nodes on the same file system of the same machine. Empty if not known."""
+    """Identifies the file system, so that nodes sharing one can be detected. Empty if unknown."""
 
     bytes_per_day: int | None = None
-    """The pace at which the disk fills (`dynamo.ops.capacity.rules`). None if not known."""
+    """Growth rate of disk usage (`dynamo.ops.capacity.rules`), or None if unknown."""
 
     inodes: int = 0
     inodes_free: int = 0
-    """Each chunk takes one inode. Both are 0 if the file system has no such limit."""
+    """Each chunk file uses one inode. Both inode counts are 0 if the file system has no limit."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True):
-    """The body of `GET /peer/hello`, in JSON.
+    """The JSON body of `GET /peer/hello`.
 
-    Members of one cluster must agree on `cluster_name` and `partitions`, and their ranges `speaks`
-    must have a version in common.
+    Members must agree on `cluster_name` and `partitions`, and share a protocol version (`speaks`).
     """
 
     name: str
@@ -47,19 +45,19 @@ class NodeInfo(msgspec.Struct, frozen=True):
     zone: str
     weight: float
     api: str
-    """Address for clients."""
+    """Client API address."""
 
     cluster: str
-    """Address for other nodes."""
+    """Inter-node address."""
 
     actor: str
-    """The actor under which the node writes. Empty until it has one."""
+    """The node's vector clock actor id. Empty until it first joins a cluster."""
 
     boot: str
     """Random id of the process."""
 
     joined: bool
-    """True if the node has an actor. It gets one when it first joins a cluster."""
+    """True if the node has ever joined a cluster."""
 
     actors: dict[str, str]
     """Last known actor of each member."""
@@ -71,14 +69,11 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Digest of all bucket states."""
 
     objects: int
-    """Number of objects on the node."""
 
     bytes: int
-    """Their size in bytes."""
 
     format: int = 1
-    """The oldest version of the protocol that the node accepts of members. The first release
-    refuses a member with another number than 1."""
+    """The oldest protocol version that the node accepts. The first release rejects any but 1."""
 
     seen: dict[str, tuple[MessageOrigin, ...]] = {}
     """The highest commits that the node saw from other members
@@ -91,13 +86,13 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Version of the layout that the node uses."""
 
     birth: int = 0
-    """Birth of the same layout."""
+    """Lineage id of that layout, which identifies the cluster's bootstrap."""
 
     moved: TransferReport = TransferReport()
     """Progress of copying data that the node will own after a ring change."""
 
     happened: tuple[NoticeReport, ...] = ()
-    """Recent events of the node that others cannot know, the latest last."""
+    """Recent events that only this node could observe, oldest first."""
 
     uptime: float = 0.0
     """Age of the process in seconds."""
@@ -117,26 +112,26 @@ class NodeInfo(msgspec.Struct, frozen=True):
     disk: DiskSpace | None = None
     traffic: TrafficReport | None = None
     s3: str = ""
-    """Address for clients that speak S3, "" if the node does not serve them."""
+    """S3 API address, or "" if S3 is disabled."""
 
     speaks: tuple[int, int] = (1, 1)
-    """The oldest and the newest version of the protocol that the node speaks."""
+    """The oldest and newest protocol version that the node supports."""
 
     flooded: bool = False
     """True if more datagrams arrive at the node than it can read."""
 
     met: tuple[int, ...] = ()
-    """The versions of the releases before 0.2.0 that members of this cluster have run."""
+    """The protocol versions older than release 0.2.0 that this cluster has ever run."""
 
     disks: tuple[HostDisk, ...] = ()
-    """The disks of the host, if this is its first member."""
+    """The host's disks. Set only on its primary member."""
 
     speed: SpeedReport = SpeedReport()
 
     @property
     def versions(self) -> tuple[int, int]:
-        """The true value of `speaks`. Both releases before 0.2.0 claim version 1, but only the
-        second one names its release."""
+        """The protocol range, corrected for the two releases before 0.2.0: both advertise version
+        1, but only the second sets `version`."""
         if self.speaks == (FORWARDED_WRITES, FORWARDED_WRITES) and self.version:
             return FORWARDED_WRITES, RESERVED_DOTS
         return self.speaks
@@ -146,12 +141,11 @@ _hello = msgspec.json.Decoder(NodeInfo)
 
 
 def encode_hello(hello: NodeInfo) -> bytes:
-    """Return the information as JSON, which can also be read with curl."""
     return msgspec.json.encode(hello)
 
 
 def decode_hello(data: bytes) -> NodeInfo:
-    """Return the information in a response body. Raises `PeerBroke` if the body is not valid."""
+    """Decode a `hello` response. Raises `PeerBroke` if it is invalid."""
     try:
         return _hello.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

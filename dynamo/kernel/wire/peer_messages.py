@@ -1,7 +1,7 @@
-"""The kernel's messages about records, buckets, chunks and Merkle trees: requests, then replies.
+"""Inter-node requests and replies for records, buckets, chunks and Merkle trees.
 
-`dynamo.kernel.replica.local` answers most of them. `dynamo.kernel.wire.message` explains the
-attributes of a request.
+`dynamo.kernel.replica.local` handles most of them. `dynamo.kernel.wire.message` documents the class
+attributes.
 """
 
 from __future__ import annotations
@@ -26,19 +26,17 @@ PULLS = Lane(2)
 
 
 class ReadReply(PeerReply, frozen=True, tag=1):
-    """The reply to `Read`."""
-
     record: Record
     awaiting: tuple[str, ...] = ()
-    """Members that may hold writes which the peer missed. The answer counts only together with
-    theirs."""
+    """Members that may hold writes that the peer missed. This reply counts towards the read quorum
+    only together with theirs."""
 
     def payload_bytes(self) -> int:
         return size_of(self.record)
 
 
 class Read(PeerRequest[ReadReply], frozen=True, tag=1):
-    """Ask for the record of a key, with owned and hinted copies merged."""
+    """Read a key's record, merging the peer's owned and hinted replicas."""
 
     lane = READS
     is_foreground = needs_same_ring = True
@@ -49,18 +47,17 @@ class Read(PeerRequest[ReadReply], frozen=True, tag=1):
     """Include the content of the versions."""
 
     strict: bool = False
-    """Let the answer depend also on owners that are down, if they may hold data that was lost
-    here."""
+    """Also list owners that are down in `awaiting`, if they may hold data that the peer lost."""
 
     replaces: bool = False
-    """True if a write will replace what is read. A corrupt record that no node can repair then
-    fails no request, and the reply has what was merged into it since."""
+    """True if the read precedes an overwrite. An irreparably corrupt record then does not fail the
+    request; the reply has whatever was merged in after the corruption."""
 
     is_background: bool = False
-    """True if background work sends this, so that its latency is not taken for a client's."""
+    """True if sent by background work, so that its latency does not count as client latency."""
 
     brief: bool = False
-    """True if long lists of chunks may be left out, although `full` is true."""
+    """Allow long chunk lists to be omitted even if `full` is set."""
 
     def has_client(self) -> bool:
         return not self.is_background
@@ -76,9 +73,9 @@ class ChunkListReply(PeerReply, frozen=True, tag=110):
 
 
 class ChunkListRead(PeerRequest[ChunkListReply], frozen=True, tag=110):
-    """Ask for the chunks in which a version has its bytes from `start` up to `stop`.
+    """Request the chunks that cover bytes `start` to `stop` of a version.
 
-    It fails with `MissingChunks` if the peer does not have the version.
+    Fails with `MissingChunks` if the peer does not have the version.
     """
 
     lane = READS
@@ -95,14 +92,14 @@ class ChunkListRead(PeerRequest[ChunkListReply], frozen=True, tag=110):
 
 
 class MergeReply(PeerReply, frozen=True, tag=2):
-    """The reply to `Merge`, sent when the merge is on disk."""
+    """Acknowledges that a merged record is durable."""
 
     context: dict[str, int]
     """The causal context of the merged record."""
 
 
 class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
-    """Merge `record` into the peer's copy."""
+    """Merge `record` into the peer's replica."""
 
     lane = WRITES
     is_foreground = needs_same_ring = is_fenced = True
@@ -111,13 +108,12 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
     key: bytes
     record: Record
     latest: bool = False
-    """Keep only the latest version."""
+    """Resolve siblings by last-write-wins."""
 
     hint_for: str = ""
-    """The owner for which the peer is a fallback. The copy is then stored with a hint."""
+    """If set, the peer stores the record as a hint for this owner."""
 
     is_background: bool = False
-    """Same meaning as in `Read`."""
 
     def has_client(self) -> bool:
         return not self.is_background
@@ -127,7 +123,7 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
 
 
 class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
-    """Merge `record` into the peer's copy although no member has the chunks `lost`."""
+    """Merge `record` into the peer's replica although the chunks in `lost` exist on no member."""
 
     lane = WRITES
     since = REDUNDANCY_REPORTS
@@ -144,8 +140,6 @@ class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
 
 
 class PullAgainReply(PeerReply, frozen=True, tag=143):
-    """The reply to `PullAgain`."""
-
     is_promised: bool
 
 
@@ -159,12 +153,12 @@ class PullAgain(PeerRequest[PullAgainReply], frozen=True, tag=143):
 
 
 class ReserveReply(PeerReply, frozen=True, tag=3):
-    """The reserved dot, and what the new version has to respect."""
+    """A reserved dot, with the owner's current timestamp and record for the key."""
 
     actor: str
     counter: int
     stamp: int
-    """The new version's stamp must be higher than this one."""
+    """The new version's timestamp must exceed this one."""
 
     record: Record
     """The owner's record of the key, without the versions that the write replaces."""
@@ -174,9 +168,9 @@ class ReserveReply(PeerReply, frozen=True, tag=3):
 
 
 class Reserve(PeerRequest[ReserveReply], frozen=True, tag=3):
-    """Ask an owner to reserve a dot for a write that the sender publishes.
+    """Ask an owner to reserve a dot (actor and counter) for a write that the sender coordinates.
 
-    This changes no record. So it does no harm if the request is handled late or twice.
+    No record changes, so a late or duplicate request is harmless.
     """
 
     lane = READS
@@ -189,29 +183,24 @@ class Reserve(PeerRequest[ReserveReply], frozen=True, tag=3):
     """Id of the write. Empty for a delete that needs no dot."""
 
     context: dict[str, int] | None
-    """The context that the client sent. None stands for all that the owner holds."""
+    """The client's causal context. None supersedes all versions that the owner holds."""
 
     latest: bool = False
 
 
 class StampReply(PeerReply, frozen=True, tag=17):
-    """The reply to `StampRead`."""
-
     stamp: int
-    """The highest stamp, 0 if there is no version."""
+    """The key's highest timestamp, or 0 if it has no version."""
 
     knows_write: bool = False
-    """True if another try of the write is stored here, or was replaced."""
+    """True if the peer has already seen an earlier attempt of this write."""
 
     others: tuple[tuple[int, bool], ...] = ()
-    """The answers for further keys, which only earlier releases send."""
+    """Results for `StampRead.others`. Only older releases send them."""
 
 
 class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
-    """Ask for the highest stamp of a key.
-
-    In buckets that keep the latest version, a new write must have a higher one.
-    """
+    """Request a key's highest timestamp, which a new last-write-wins version must exceed."""
 
     lane = READS
     since = RESERVED_DOTS
@@ -220,15 +209,13 @@ class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
     bucket_id: bytes
     key: bytes
     write: bytes = b""
-    """Id of a write that the client may repeat, else empty."""
+    """The write id if the client may retry the write, otherwise empty."""
 
     others: tuple[tuple[bytes, bytes, bytes], ...] = ()
-    """Further keys, which only earlier releases send. They ask again for those without answer."""
+    """Additional keys, sent only by older releases, which re-request any that go unanswered."""
 
 
 class ScanReply(PeerReply, frozen=True, tag=4):
-    """The reply to `Scan`."""
-
     entries: tuple[tuple[bytes, Record], ...]
     """Keys, and their records without content."""
 
@@ -236,14 +223,14 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     """True if there are no more keys."""
 
     awaiting: tuple[str, ...] = ()
-    """Same meaning as in `ReadReply`."""
+    """See `ReadReply.awaiting`."""
 
     corrupt: tuple[bytes, ...] = ()
     """The keys whose record is corrupt on the peer. Their entries are empty."""
 
     gaps: tuple[tuple[int, int], ...] = ()
-    """The index of an entry, and the length of a prefix of its key, in order. The peer has left out
-    the further keys with this prefix, if there are any."""
+    """Skipped key ranges, as (entry index, prefix length): after that entry, the peer omitted all
+    keys that share this much of its key."""
 
 
 class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
@@ -259,10 +246,10 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     prefix: bytes
     limit: int
     strict: bool = False
-    """Same meaning as in `Read`."""
+    """See `Read.strict`."""
 
     file: bool = False
-    """Return only the file with the key `prefix`, and its companions."""
+    """Return only the key `prefix` and its co-located records, such as its object versions."""
 
     full: bool = False
     """Return versions with their content."""
@@ -272,15 +259,15 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     request."""
 
     page: int = 0
-    """If this is not 0, the keys are for a listing that needs so many files and folders. The peer
-    then leaves out what it probably does not need (`dynamo.kernel.replica.scanning`), and `limit`
-    counts only the files that it would list. Releases before 0.4.0 ignore this."""
+    """If nonzero, the page size of the listing that this scan serves. The peer then skips records
+    that the listing probably does not need (`dynamo.kernel.replica.scanning`), and `limit` counts
+    only listed files. Releases before 0.4.0 ignore this."""
 
     delimiter: bytes = b""
-    """Ends the name of a folder in that listing."""
+    """The delimiter by which the listing groups keys into common prefixes."""
 
     all_versions: bool = False
-    """True if that listing shows old versions and delete markers too."""
+    """True if the listing includes noncurrent versions and delete markers."""
 
 
 class BucketsReply(PeerReply, frozen=True, tag=5):
@@ -291,7 +278,7 @@ class BucketsReply(PeerReply, frozen=True, tag=5):
     """True if there are no more buckets."""
 
     stamp: int = 0
-    """In the reply to `BucketRead`, the highest stamp that the member has given or seen."""
+    """For `BucketRead`, the highest timestamp that the member has issued or seen."""
 
 
 class BucketRead(PeerRequest[BucketsReply], frozen=True, tag=5):
@@ -319,8 +306,6 @@ class BucketList(PeerRequest[BucketsReply], frozen=True, tag=7):
 
 
 class BucketClaimReply(PeerReply, frozen=True, tag=6):
-    """The reply to `BucketClaim`."""
-
     coordinator: str
     bucket: Bucket
     new: bool
@@ -342,8 +327,6 @@ class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
 
 
 class BucketSizesReply(PeerReply, frozen=True, tag=19):
-    """The reply to `BucketSizes`."""
-
     sizes: tuple[tuple[bytes, int, int], ...]
     """Bucket id, number of files and bytes of each bucket of which the peer owns something."""
 
@@ -356,7 +339,7 @@ class BucketSizesReply(PeerReply, frozen=True, tag=19):
 
 
 class BucketSizes(PeerRequest[BucketSizesReply], frozen=True, tag=19):
-    """Ask how much the peer owns of each bucket."""
+    """Request the file count and bytes that the peer owns in each bucket."""
 
     lane = READS
     since = RESERVED_DOTS
@@ -385,12 +368,12 @@ class ChunksMissing(PeerRequest[ChunksReply], frozen=True, tag=9):
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
-    """Name of the upload for which the peer keeps the other chunks. Without `digests`, the request
-    only says that this upload goes on."""
+    """The upload for which the peer pins the chunks that it has. With no `digests`, the request
+    only renews that upload's pins."""
 
 
 class ChunksVerify(PeerRequest[ChunksReply], frozen=True, tag=20):
-    """Ask the peer to read these chunks, and to tell which of them it does not have intact."""
+    """Ask the peer to verify these chunks and report those that are missing or corrupt."""
 
     lane = VERIFICATIONS
     since = VERIFIED_CHUNKS
@@ -405,13 +388,13 @@ class ChunksDiscard(PeerRequest[ChunksReply], frozen=True, tag=10):
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
-    """Name of the upload (`dynamo.kernel.storage.records.chunk_pins`)."""
+    """The upload id (`dynamo.kernel.storage.records.chunk_pins`)."""
 
 
 class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
-    """Ask the peer to keep chunks for a download, even if no record refers to them any more.
+    """Lease chunks for a download, so that a concurrent delete does not free them.
 
-    This replaces the last request of the same `reader`.
+    Replaces the previous lease of the same `reader`.
     """
 
     lane = CHUNK_LISTS
@@ -420,17 +403,15 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     reader: str
     digests: tuple[bytes, ...]
     seconds: float
-    """Time after which the chunks may be freed."""
+    """Duration of the lease."""
 
 
 class InspectReply(PeerReply, frozen=True, tag=8):
-    """The reply to `Inspect`."""
-
     owned: Record
-    """The peer's copy as an owner."""
+    """The record that the peer stores as an owner."""
 
     held: Record
-    """The peer's copy as a fallback."""
+    """The record that the peer stores as a hint."""
 
     hint_for: tuple[str, ...]
     """Owners for which the peer keeps a hint of this key."""
@@ -440,7 +421,7 @@ class InspectReply(PeerReply, frozen=True, tag=8):
 
 
 class Inspect(PeerRequest[InspectReply], frozen=True, tag=11):
-    """Ask for the owned copy and the hinted copy of a key, each by itself and without content."""
+    """Request a key's owned and hinted records separately, without content."""
 
     lane = READS
 
@@ -449,8 +430,6 @@ class Inspect(PeerRequest[InspectReply], frozen=True, tag=11):
 
 
 class TreeRootsReply(PeerReply, frozen=True, tag=9):
-    """The reply to `TreeRoots`."""
-
     roots: tuple[bytes, ...]
     """The peer's root of each partition, b"" if it is not known yet."""
 
@@ -460,7 +439,7 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
 
 
 class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
-    """Compare the Merkle trees of partitions, for buckets with a certain number of copies."""
+    """Compare the Merkle roots of partitions, for the buckets with one replication factor."""
 
     lane = TREES
 
@@ -469,7 +448,7 @@ class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
     """Number of partitions in the cluster, as the sender knows it."""
 
     copies: int
-    """Number of copies of the buckets that are compared."""
+    """Replication factor of the compared buckets."""
 
     partitions: tuple[int, ...]
     roots: tuple[bytes, ...]
@@ -480,26 +459,24 @@ class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
     recovering too."""
 
     basis: str = ""
-    """A fingerprint of the bucket states from which the sender's trees were made, "" if unknown. If
-    the peer has other states, its trees have other keys, and it sends no roots."""
+    """Digest of the bucket table that the sender's trees are based on, or "" if unknown. A peer
+    with a different table returns no roots, because its trees cover other keys."""
 
     unrepaired: int = 0
     """Number of keys that still differ after a repair by the sender, because no member has their
     content. All others were equal."""
 
     takes_incomplete: bool = False
-    """True if the sender is a new owner that heeds `TreeRootsReply.incomplete`."""
+    """True if the sender is a new owner that handles `TreeRootsReply.incomplete`."""
 
 
 class TreeLevelReply(PeerReply, frozen=True, tag=10):
-    """The reply to `TreeLevel`."""
-
     hashes: bytes
     """Eight bytes for each child, in order."""
 
 
 class TreeLevel(PeerRequest[TreeLevelReply], frozen=True, tag=13):
-    """Ask for the hashes of the children of these nodes. The root has level 0."""
+    """Request the child hashes of these Merkle tree nodes. The root is level 0."""
 
     lane = TREES
 
@@ -510,8 +487,6 @@ class TreeLevel(PeerRequest[TreeLevelReply], frozen=True, tag=13):
 
 
 class TreeKeysReply(PeerReply, frozen=True, tag=11):
-    """The reply to `TreeKeys`."""
-
     keys: tuple[tuple[bytes, bytes, int], ...]
     """Bucket id, key and fingerprint of each key, ordered by position."""
 
@@ -531,21 +506,16 @@ class TreeKeys(PeerRequest[TreeKeysReply], frozen=True, tag=14):
 
 
 class PullReply(PeerReply, frozen=True, tag=12):
-    """The reply to `Pull`."""
-
     records: tuple[bytes, ...]
-    """Rows as they are on disk, in the order of the keys. b"" stands for a missing record.
-
-    There is at least one row. If not all fit into the message, the last ones are left out.
-    """
+    """Encoded records in request order; b"" for a missing one. The list is truncated to fit the
+    message, but has at least one entry."""
 
     share: float = 1.0
-    """Share of time from 0 to 1 that background work may use on the peer. The sender of the `Pull`
-    pauses accordingly."""
+    """Fraction of time that the peer allows background work. The puller throttles itself to it."""
 
 
 class Pull(PeerRequest[PullReply], frozen=True, tag=15):
-    """Ask for the complete records of these keys, of which each is a bucket id and a key."""
+    """Request the full records of these (bucket id, key) pairs."""
 
     lane = PULLS
 
@@ -553,13 +523,11 @@ class Pull(PeerRequest[PullReply], frozen=True, tag=15):
 
 
 class ErrorReply(PeerReply, frozen=True, tag=99):
-    """An error, with all that the receiver needs to raise it again."""
+    """A serialised `DynamoError` (`dynamo.kernel.wire.error_codec`)."""
 
     code: str
-    """The stable code of the error."""
 
     detail: str
-    """Its text."""
 
     numbers: tuple[int, ...] = ()
     digests: tuple[bytes, ...] = ()

@@ -1,7 +1,6 @@
-"""The versions of the protocol between nodes, and how a node tells which of them it speaks.
+"""Inter-node protocol versions, and how a node advertises its own.
 
-Each change that an older node would misread has a number of its own, which is never used again.
-CONTRIBUTING.md says how to add one.
+Each change that an older node would misread gets a new number. CONTRIBUTING.md explains how.
 """
 
 from __future__ import annotations
@@ -9,41 +8,41 @@ from __future__ import annotations
 import re
 
 UNKNOWN = 0
-"""Stands for the version of a member that has not told it yet."""
+"""Placeholder for a member that has not advertised its protocol version yet."""
 
 FORWARDED_WRITES = 1
 """An owner coordinates each write, and context tokens are not signed. This is the first release."""
 
 RESERVED_DOTS = 2
-"""The entry node coordinates each write, with a dot that an owner reserves. Context tokens are
-signed. This is the second release, which says that it speaks version 1 (`NodeInfo.versions`)."""
+"""The second release: the node that receives a write coordinates it, with a dot reserved by an
+owner, and context tokens are signed. It advertises version 1 (`NodeInfo.versions`)."""
 
 CONDITIONAL_WRITES = 3
-"""Owners decide on writes that have a condition. This is release 0.2.0."""
+"""Release 0.2.0: owners run consensus on conditional writes."""
 
 HOSTS_AND_FEEDS = 4
-"""A host may run several members, and members keep feeds of changes. This is release 0.3.0."""
+"""Release 0.3.0: several members per host, and change feeds."""
 
 TWIN_TRIES = 5
-"""A replaced try of a write takes only its twins with it. This is release 0.4.0."""
+"""Release 0.4.0: replacing one attempt of a retried write supersedes only its duplicates."""
 
 VERIFIED_CHUNKS = TWIN_TRIES
 """A member can be asked to verify chunks."""
 
 BRIEF_READS = TWIN_TRIES
-"""A member can be asked for a part of a list of chunks."""
+"""A member can return a range of a chunk list."""
 
 AUDITS_AND_TRACES = TWIN_TRIES
-"""A member can be asked for its audit log, and for the requests of its clients."""
+"""A member can return its audit log and request traces."""
 
 DISK_SIZES = TWIN_TRIES
-"""The members of a ring may have sizes, by which hosts divide their partitions."""
+"""Ring members may have disk capacities, by which a host divides its partitions."""
 
 CODED_FILES = TWIN_TRIES
-"""Members keep fragments, and versions whose content lies in these."""
+"""Members store erasure-coded versions and their fragments."""
 
 CHUNK_BATCHES = TWIN_TRIES
-"""A member takes several chunks in one request."""
+"""A member accepts several chunks in one request."""
 
 REDUNDANCY_REPORTS = 6
 """A member reports which partitions it holds completely, and scrubs on request. This is release
@@ -56,19 +55,19 @@ IDENTITY_POLICIES = REDUNDANCY_REPORTS
 """Members evaluate the policies of access keys."""
 
 FULL_CLUSTERS = REDUNDANCY_REPORTS
-"""Fragments are freed during a ring change, and holders with little free space convert in turn."""
+"""Fragments are freed during ring changes, and nearly full members erasure-code one at a time."""
 
 RETAINED_BUCKETS = REDUNDANCY_REPORTS
 """Members retain the data of a deleted bucket until it is purged or undeleted."""
 
 SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
-"""The oldest and the newest version that this release speaks."""
+"""The oldest and newest protocol version that this release supports."""
 
 _PUBLISHED = re.compile(rb"v(\d{1,9});")
 
 
 def encode_version(newest: int) -> bytes:
-    """Return the part of `MemberRecord.meta` that tells the newest version of a node."""
+    """Encode a node's newest protocol version for gossip (`MemberRecord.meta`)."""
     return b"v%d;" % newest
 
 

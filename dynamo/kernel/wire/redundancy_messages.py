@@ -9,11 +9,11 @@ from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 
 INSPECTIONS = Lane(2)
 REPORTS = Lane(4)
-"""A report may wait for inspections, so the two share no lane."""
+"""Separate from `INSPECTIONS`, because a report may wait for inspections."""
 
 
 class FileRef(msgspec.Struct, frozen=True, array_like=True):
-    """One content of a key, or the key's record."""
+    """Identifies a key's record, or one of the chunked bodies that it references."""
 
     bucket_id: bytes
     key: bytes
@@ -34,7 +34,7 @@ class Shard(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Holding(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a file that one member stores."""
+    """The replicas or fragments of a file that one member stores."""
 
     shards: tuple[Shard, ...] = ()
     is_live: bool = False
@@ -45,25 +45,25 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
     """True if a read error hides whether a damaged chunk is intact."""
 
     contents: tuple[bytes, ...] = ()
-    """For a record, the ids of its large contents."""
+    """For a record, the content ids of its chunked bodies."""
 
 
 class ShardSet(msgspec.Struct, frozen=True, array_like=True):
-    """Intact shards of one scheme, of which `needed` with different indexes yield the data."""
+    """The intact shards of one redundancy scheme. Any `needed` distinct ones recover the data."""
 
     needed: int
     holders: tuple[tuple[int, str], ...]
-    """The index and the member of each."""
+    """(shard index, member) pairs."""
 
 
 class PlacementFinding(msgspec.Struct, frozen=True, array_like=True):
-    """Data of a partition that is not stored as planned. Any one of its `sets` can yield it."""
+    """Degraded or misplaced data in a partition. Each of `sets` can recover it independently."""
 
     partition: int
     bucket_id: bytes
     is_coded: bool
     target: int
-    """The number of host failures that it should survive."""
+    """The number of host failures that the data should survive."""
 
     sets: tuple[ShardSet, ...]
 
@@ -77,8 +77,6 @@ class LostFiles(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HoldingsReply(PeerReply, frozen=True, tag=140):
-    """The reply to `InspectFiles`."""
-
     boot: str
     holdings: tuple[Holding, ...]
 
@@ -91,39 +89,41 @@ class InspectFiles(PeerRequest[HoldingsReply], frozen=True, tag=140):
 
     files: tuple[FileRef, ...] = ()
     checks_chunks: bool = True
-    """False to read only the rows."""
+    """If False, only metadata is read and chunk files are not checked."""
 
     def payload_bytes(self) -> int:
         return sum(len(file.key) for file in self.files)
 
 
 class MemberReport(PeerReply, frozen=True, tag=141):
-    """The reply to `ReadRedundancy`: all ways in which a member knows data to be incomplete."""
+    """A member's report of all missing, stale or lost data that it knows of."""
 
     boot: str
     ring: str
     """The version of the ring that the report refers to."""
 
     unverified: str = ""
-    """Why the member cannot vouch for its disk, as a predicate. Empty if it can."""
+    """Why the member's disk contents are unverified, worded to follow its name. Empty if
+    verified."""
 
     is_failing: bool = False
     incomplete: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
-    """For each replication factor, the partitions that it is still filling."""
+    """Partitions that the member is still receiving, by replication factor."""
 
     hints: dict[str, tuple[int, ...]] = msgspec.field(default_factory=dict)
     """For each running member, the partitions with hints for it. Empty stands for all."""
 
     awaits: tuple[str, ...] = ()
-    """The members that are down, and may have writes that it lacks."""
+    """Members that are down and may hold writes that this member lacks."""
 
     inspected: dict[str, str] = msgspec.field(default_factory=dict)
-    """The `boot` of each member that answered throughout its inventory. Empty if that is stale."""
+    """Process ids (`boot`) of the peers covered by the member's inventory. Empty if that is
+    stale."""
 
     findings: tuple[PlacementFinding, ...] = ()
     lost: tuple[LostFiles, ...] = ()
     inspected_digest: bytes = b""
-    """Replaces `inspected` unless the request `is_outdated`, so that a survey stays linear."""
+    """Digest sent instead of `inspected` unless `is_outdated`, to avoid quadratic traffic."""
 
     unstored_hints: int = 0
     """The number of hints that this process has failed to store anywhere."""
@@ -132,24 +132,24 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """The epoch of `behind` and `uncompared`."""
 
     behind: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
-    """For each replication factor, the partitions in which it lacks another owner's write."""
+    """Partitions in which the member lacks another owner's writes, by replication factor."""
 
     uncompared: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
-    """The same for the partitions whose comparison has no result yet."""
+    """Partitions whose Merkle comparison has not finished, by replication factor."""
 
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
-    """Ask for the peer's report."""
+    """Request the peer's `MemberReport`."""
 
     lane = REPORTS
     since = REDUNDANCY_REPORTS
 
     is_outdated: bool = False
-    """True if its inventory has not met exactly the members that run now."""
+    """True if the peer's inventory does not cover exactly the processes that are running now."""
 
     epoch: bytes = b""
     peers: tuple[str, ...] = ()
-    """With an epoch, it first compares its replicas with these (`redundancy.comparison`)."""
+    """If `epoch` is set, the members to compare replicas with first (`redundancy.comparison`)."""
 
 
 MESSAGES = (InspectFiles, ReadRedundancy, HoldingsReply, MemberReport)

@@ -1,9 +1,8 @@
-"""Signatures of requests between nodes, for clusters with a `cluster.secret`.
+"""Authentication of inter-node requests in clusters with a `cluster.secret`.
 
-Each request carries its time and a BLAKE2b MAC (RFC 7693, keyed mode) over time, method, path and
-body. A request is refused if the signature is missing or wrong, or if its time differs by more than
-`FRESH_S` from the receiver's. The refusal contains the receiver's time, so that a sender with a
-wrong clock can sign again.
+Each request carries a timestamp and a keyed BLAKE2b MAC (RFC 7693) over timestamp, method, path and
+body. It is rejected if the MAC is wrong or the timestamp is more than `FRESH_S` off. The rejection
+includes the receiver's time, so that a sender with a skewed clock can sign again.
 """
 
 from __future__ import annotations
@@ -13,17 +12,15 @@ import hmac
 from collections.abc import Sequence
 
 HEADER = b"X-Dynamo-Signature"
-"""Header with the signature of a request."""
 
 ANNOUNCED = b"X-Dynamo-Announced"
-"""Header that signs the length of a body, not its content. So a node can refuse a large body of a
-stranger before it reads it."""
+"""Header that signs the body length, so an unauthenticated large body is rejected unread."""
 
 ANNOUNCED_FROM = 64 * 1024
-"""Bodies with more bytes than this are announced."""
+"""Bodies larger than this carry the `ANNOUNCED` header."""
 
 TIME = b"X-Dynamo-Time"
-"""Header with the time of the node that refused a signature."""
+"""Header with the current time of the node that rejected a signature."""
 
 FRESH_S = 60.0
 """Seconds by which the time of a signature may differ from the receiver's clock."""
@@ -39,18 +36,17 @@ class Signer:
     def __init__(
         self, secrets: Sequence[str], *, sends_open: bool = False, accepts_open: bool = False
     ) -> None:
-        """`sends_open` and `accepts_open` are for a cluster that is being given a secret."""
+        """`sends_open` and `accepts_open` allow unsigned traffic while a first secret is rolled
+        out."""
         self.signs = bool(secrets) and not sends_open
         self._accepts_open = accepts_open
         self.use_secrets(secrets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
-        """Sign with the first of these secrets from now on, and accept all."""
         self._keys = [hashlib.blake2b(secret.encode()).digest()[:64] for secret in secrets]
 
     @property
     def has_keys(self) -> bool:
-        """Return True if the cluster has a secret."""
         return bool(self._keys)
 
     @property
@@ -70,10 +66,7 @@ class Signer:
     def verify_announced(
         self, now: float, header: bytes, method: bytes, path: bytes, length: int | None
     ) -> bool:
-        """Return True if `header` announces a body of `length` bytes.
-
-        None stands for an unknown length.
-        """
+        """Return True if `header` is a valid signature of this body length (None: unknown)."""
         if length is None:
             return not self.required
         return self.verify(now, header, b"announced " + method, path, b"%d" % length)

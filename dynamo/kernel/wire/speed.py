@@ -1,4 +1,4 @@
-"""The speed of a process and of its disk, as it tells the other members (`dynamo.ops.speed`)."""
+"""Process and disk latency, as reported to other members (`dynamo.ops.speed`)."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import msgspec
 
 
 class SpeedReport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The last half minute of a process."""
+    """Scheduling delays and disk latency of a process over the last 30 seconds."""
 
     stalls: str = ""
-    """The reason if it has lost much time: `paused`, `starved` or `throttled`."""
+    """The cause of significant stalls: `paused`, `starved` or `throttled`. Empty if none."""
 
     is_slow: bool = False
-    """True if that has gone on for so long that somebody should act."""
+    """True if the stalls have lasted long enough to need an operator's attention."""
 
     delay: float = 0.0
-    """Seconds that work has waited, on average, if it had to."""
+    """Mean delay of the work that was stalled, in seconds."""
 
     sync: float | None = None
-    """Seconds that its disk usually needs to make a write durable. None if it has had too few."""
+    """Typical fsync latency in seconds, or None if there are too few samples."""
 
     slow_disk: str = ""
-    """The folder whose disk is slow, or ""."""
+    """The data directory if its disk is slow, otherwise ""."""

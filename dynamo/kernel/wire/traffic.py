@@ -1,8 +1,4 @@
-"""Measure the traffic of a node from counters that only ever grow.
-
-`TrafficMeter` keeps a few earlier readings of the counters, and compares the present ones with
-them. So a request costs only the counting, which the metrics need anyway.
-"""
+"""Derives request rate and latency from samples of the cumulative metrics counters."""
 
 from __future__ import annotations
 
@@ -13,23 +9,22 @@ import attrs
 import msgspec
 
 WINDOW_S = 10.0
-"""Shortest time over which the rate and the response times are measured, in seconds."""
+"""Minimum window over which rate and latency are measured."""
 
 EVERY_S = 1.0
-"""Shortest time between two readings, in seconds."""
+"""Minimum interval between samples."""
 
 MINUTE_S, HOUR_S = 60.0, 3600.0
 
 
 class TrafficReport(msgspec.Struct, frozen=True):
-    """The recent requests of clients to one node, as far as they are about buckets and files."""
+    """Statistics of a node's recent bucket and file requests."""
 
     requests_per_second: float
     """Average over the last 10 seconds or a little longer."""
 
     p99: float | None
-    """Seconds in which 99 of 100 of these requests were answered, None if there were none. Sending
-    a large file counts too."""
+    """p99 latency in seconds, including body transfer. None if there were no requests."""
 
     failed_last_hour: int
     """Requests that were answered with status 500 or higher."""
@@ -37,37 +32,35 @@ class TrafficReport(msgspec.Struct, frozen=True):
 
 @attrs.frozen
 class RequestCounts:
-    """The requests since the process started."""
+    """Cumulative request counters since the process started."""
 
     requests: int
     failed: int
 
     spread: tuple[int, ...]
-    """Requests in each bucket of the histogram of response times."""
+    """Counts of the latency histogram's buckets."""
 
 
 class TrafficMeter:
-    """The traffic of one node.
+    """Computes a `TrafficReport` over a sliding window.
 
-    `bounds` has the upper bounds of the histogram's buckets, in seconds. One more bucket has the
-    requests that took longer than the last bound.
+    `bounds` are the latency histogram's upper bounds in seconds, without the overflow bucket.
     """
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self._bounds = bounds
         self._recent: deque[tuple[float, RequestCounts]] = deque()
-        """Readings from the last `WINDOW_S` seconds, and the last one before that."""
+        """Samples from the last `WINDOW_S` seconds, plus the one before."""
 
         self._minutes: deque[tuple[float, int]] = deque()
-        """The failures since the start, once a minute for an hour."""
+        """The cumulative failure count, sampled each minute for the last hour."""
 
         self._traffic = TrafficReport(0.0, None, 0)
 
     def read(self, now: float, count: Callable[[], RequestCounts]) -> TrafficReport:
-        """Return the traffic up to `now`, in seconds of a monotonic clock.
+        """Return the traffic up to monotonic time `now`, sampling `count()` at most once a second.
 
-        Call this every few seconds, because it needs earlier readings to compare with. `count()` is
-        called at most once a second. In between, the result stays the same.
+        Call this every few seconds, because it compares with earlier samples.
         """
         recent, minutes = self._recent, self._minutes
         if recent and now - recent[-1][0] < EVERY_S:
@@ -89,10 +82,7 @@ class TrafficMeter:
         return self._traffic
 
     def _p99(self, spread: Sequence[int]) -> float | None:
-        """Return the 99th percentile of a histogram. Requests are taken to lie evenly in a bucket.
-
-        If it is in the last bucket, the result is the highest bound.
-        """
+        """Estimate a histogram's p99 by linear interpolation, capped at the highest bound."""
         rank = 0.99 * sum(spread)
         if not rank:
             return None
