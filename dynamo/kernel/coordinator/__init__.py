@@ -1,10 +1,10 @@
-"""The node that has a client's request: it coordinates the replicas of the key (Dynamo §4.5).
+"""Request coordination (Dynamo §4.5): the node that receives a request drives the key's replicas.
 
-coordinator   `put`, `get`, `delete` and `list`; `requests` has their arguments and results
-extension_points  the points at which features take part
-replicas      records by quorums: `writes` and `replication`, `reads` and `read_repair`, `scans`
-local_writes  writes that wait for this node's disk, and go on if it stalls
-version_import  versions from backups and mirrors, which keep their timestamps
-bodies/       the contents of files, between clients and replicas
-buckets/      creating, changing and deleting buckets
+- `coordinator`: `put`, `get`, `delete` and `list`; `requests` has their arguments and results
+- `extension_points`: the interfaces that features implement
+- `replicas`: quorum access to records, by `writes`, `replication`, `reads`, `read_repair`, `scans`
+- `local_writes`: failover for writes when the local disk stalls
+- `version_import`: writes from backups and mirrors, which keep their timestamps
+- `bodies`: streaming of file contents
+- `buckets`: bucket creation, updates and deletion
 """

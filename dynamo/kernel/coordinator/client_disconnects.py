@@ -1,8 +1,4 @@
-"""Changes whose client may leave before they are made.
-
-Operations take a function `client_left`, which returns True once the client has closed its
-connection.
-"""
+"""Helpers for mutations whose client may disconnect, as reported by a `client_left` callback."""
 
 from __future__ import annotations
 
@@ -16,18 +12,18 @@ from twisted.python.failure import Failure
 from dynamo.errors import ClientLeft, DynamoError, NotReady
 
 SOON_S = 2.0
-"""Seconds after a read for which a change may depend on it."""
+"""Maximum age in seconds of the read in a read-modify-write."""
 
 T = TypeVar("T")
 
 
 def never_leaves() -> bool:
-    """Return False, because the client still waits. This is the default for `client_left`."""
+    """Report the client as still connected. This is the default `client_left` callback."""
     return False
 
 
 def require_client(client_left: Callable[[], bool]) -> None:
-    """Raise `ClientLeft` if the client has gone."""
+    """Raise `ClientLeft` if the client has disconnected."""
     if client_left():
         raise ClientLeft
 
@@ -35,11 +31,10 @@ def require_client(client_left: Callable[[], bool]) -> None:
 def require_recent_read(
     clock: IReactorTime, client_left: Callable[[], bool] = never_leaves, began: float | None = None
 ) -> Callable[[], bool]:
-    """Return the `client_left` for a change that depends on an earlier read.
+    """Wrap `client_left` so that it raises `NotReady` once a preceding read is `SOON_S` old.
 
-    The function raises `NotReady` from `SOON_S` seconds after the read began. This process may have
-    been stopped since the read, and the file may have changed. `began` is the time of the read on
-    the `clock`, None if it begins now.
+    This stops a paused process from acting on stale data. `began` is the read's start time on
+    `clock`, by default now.
     """
     until = (clock.seconds() if began is None else began) + SOON_S
 
@@ -52,10 +47,8 @@ def require_recent_read(
 
 
 def to_the_end(work: Coroutine[Any, Any, T]) -> Deferred[T]:
-    """Return a Deferred for the result of `work`, which goes on if the Deferred is cancelled.
-
-    The Deferred of a request is cancelled when its client leaves.
-    """
+    """Run `work` shielded from cancellation, so that it completes even if the client
+    disconnects."""
     answer: Deferred[T] = Deferred()
 
     def ended(result: T | Failure) -> None:

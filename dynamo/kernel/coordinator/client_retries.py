@@ -1,9 +1,7 @@
-"""Answers to writes that a client sends a second time because it got no answer.
+"""Deduplicates retried writes by their idempotency key.
 
-All tries carry the same retry key, and records remember the writes of such requests
-(`dynamo.kernel.model.record`). So a read of most owners tells whether an earlier try was stored.
-If a quorum acknowledged it, at least one of them knows it. An owner that lost or missed writes does
-not count alone, as in any other read (`dynamo.kernel.coordinator.reads`).
+Records remember the ids of such writes, so a majority read finds any earlier attempt that a
+majority acknowledged. As in all reads, an owner that is catching up does not count by itself.
 """
 
 from __future__ import annotations
@@ -27,24 +25,24 @@ from dynamo.kernel.wire import peer_messages
 
 @attrs.define(eq=False)
 class ClientRetries:
-    """The answers to repeated writes, found in the records of the replicas."""
+    """Finds the earlier attempt of a retried write, and reconstructs its result."""
 
     replication: ReplicationContext
     reader: ReadCoordinator
 
     async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
-        """Return what most replicas hold of the key, or as many as answer in time."""
+        """Read the key's metadata from a majority of replicas, or from those that respond in
+        time."""
         asked = attrs.evolve(order.quorum, r=majority(len(preference.owners)))
         return await self.reader.read_versions(order.bucket_id, order.key, asked)
 
     async def earlier_answer(
         self, order: WriteOrder, preference: PreferenceList, since: int, answers: ReplicaAnswers
     ) -> WriteResult:
-        """Return the answer that an earlier try of the write earned. The `answers` know of it.
+        """Return the result of the earlier attempt found in `answers`.
 
-        The record is sent to all replicas again, because the earlier try may have reached too few.
-        `since` is described at `ReplicaFanOut`. Raises `Replaced` if a newer write has replaced the
-        result, and `QuorumNotMet` if the nodes that know it no longer answer.
+        The record is replicated again, since that attempt may have missed its quorum. Raises
+        `Replaced` if it was superseded, and `QuorumNotMet` if its replicas no longer respond.
         """
         _require_newest(order, answers.record)
         knowing = [name for name, held in answers.records.items() if held.has_write(order.write)]
@@ -58,7 +56,7 @@ class ClientRetries:
         return replace(order.result(record, spread.acks, node), is_repeated=True)
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
-        """Return the record of a node in `names` that knows the write, with its content."""
+        """Fetch the full record from the first of `names` to respond."""
         quorum = order.quorum
         inquiry = self.replication.inquire(names, peer_messages.Read(*order.record_id, True))
         await inquiry.start(quorum.timeout)
@@ -68,11 +66,11 @@ class ClientRetries:
 
 
 def _require_newest(order: WriteOrder, record: Record) -> None:
-    """Raise `Replaced` if a newer write has replaced or deleted the result of an earlier try."""
+    """Raise `Replaced` if the earlier attempt's version has been overwritten or deleted."""
     made, is_delete = record.version_of(order.write), order.draft is None or order.draft.deleted
     if made is not None and (is_delete or not made.deleted):
         return
     done = record.replaced.get(order.write, 0)
-    # A repeated delete succeeds again, unless the file was written after the first try.
+    # A retried delete succeeds unless the file was written after the first attempt.
     if order.draft is not None or any(held.stamp > done for held in record.siblings()):
         raise Replaced

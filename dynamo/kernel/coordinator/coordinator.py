@@ -1,8 +1,8 @@
-"""Every operation that a client can ask for, as the HTTP APIs call it (Dynamo §4.5).
+"""The client operations that the HTTP APIs call (Dynamo §4.5).
 
-Any node coordinates any request. It finds the bucket, works out n, r and w, brings the body to the
-replicas (`FileContents`), and writes or reads the record by a quorum (`Replicas`). Features take
-part only through `dynamo.kernel.coordinator.extension_points`.
+Any node can coordinate any request. It looks up the bucket, resolves N, R and W, transfers the body
+(`FileContents`), and reads or writes the record with a quorum (`Replicas`). Features hook in only
+through `extension_points`.
 """
 
 from __future__ import annotations
@@ -46,12 +46,11 @@ from dynamo.kernel.wire.context_token import ContextTokens
 
 
 class Coordinator(BucketOperations):
-    """The operations that a client can ask for, on any node.
+    """Executes client operations on files and buckets.
 
-    Operations that change something take a function `client_left`, which returns True once the
-    client has closed its connection. They then raise `ClientLeft` and change nothing. Their
-    `author` is the result of `encode_author`. Every operation may raise `NotReady` if this node has
-    not joined its cluster yet.
+    Mutations take a `client_left` callback. If it reports a disconnect, they raise `ClientLeft` and
+    change nothing. `author` comes from `encode_author`. All operations raise `NotReady` until the
+    node has joined its cluster.
     """
 
     def __init__(
@@ -83,17 +82,16 @@ class Coordinator(BucketOperations):
     ) -> WriteResult:
         """Store a body as a new version of a file.
 
-        It replaces the versions that `context` has seen, so none if that is empty. With None it
-        replaces whatever the node that gives the dot holds.
+        The write supersedes the versions that the causal `context` covers. With None, it supersedes
+        all versions held by the node that issues its dot.
 
-        If `expect` is "absent" or "present", a read quorum is asked first. This raises `FileExists`
-        or `NoSuchFile` if the file is not as expected, but two writes at once may both pass. A
-        `condition` is exact, and takes the place of the context (`ConditionalWrites`). Also raises
-        `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull`, and the errors of the body.
+        `expect` is checked by a quorum read and raises `FileExists` or `NoSuchFile`; concurrent
+        writes may both pass it. A `condition` is linearizable and replaces the context. Also raises
+        `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
         """
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "write")
-        # Refuse what can be refused before the client sends the body.
+        # Run the checks that can fail before the client sends the body.
         length, quotas = upload.body.length, None
         if found.properties.max_bytes is not None and not upload.is_counted:
             quotas = offered(self.seams.quotas, "quotas")
@@ -104,7 +102,7 @@ class Coordinator(BucketOperations):
         if asked is not None:
             await self._conditions.check(asked, is_large=length is None or length > INLINE_MAX)
 
-        # Bring the body to the replicas, and then the record that names it.
+        # Replicate the chunks first, then the record that references them.
         write = self.replicas.write_id(attempt if asked is None else asked.attempt)
         raw, layout = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, quorum, write)
@@ -122,7 +120,7 @@ class Coordinator(BucketOperations):
             self.bodies.discard(received)
             raise
         if written.is_repeated:
-            self.bodies.discard(received)  # The earlier try has stored its own chunks.
+            self.bodies.discard(received)  # The earlier attempt stored its own chunks.
         elif received.keepers:
             self.contents.release_fallbacks(received, found, raw, quorum)
         await self.closing.require_open(found)
@@ -131,17 +129,17 @@ class Coordinator(BucketOperations):
     async def get(
         self, bucket: str, key: str, *, options: RequestOptions, version_id: str = ""
     ) -> ReadResult:
-        """Ask R replicas for a key and merge their records. `stream` yields the bytes.
+        """Read a key from R replicas and merge their records. Use `stream` for the content.
 
-        In a bucket that keeps all versions, the result has the newest one, or that with the id
-        `version_id`. Raises `NoSuchBucket` and `QuorumNotMet`.
+        In a versioned bucket, return the newest version or `version_id`. Raises `NoSuchBucket` and
+        `QuorumNotMet`.
         """
         found = await self.replicas.find_bucket(bucket)
         if version_id:
             result = await self.replicas.read(found, key, options, version_id)
         else:
             result = await self.files_of(found, key).read(found, key, options)
-        # Callers check rights after the read, and those of a deleted bucket refuse nobody.
+        # Callers authorize after the read, and a deleted bucket has no policy left to deny access.
         self.buckets.require_kept(found)
         return result
 
@@ -170,18 +168,16 @@ class Coordinator(BucketOperations):
         client_left: Callable[[], bool] = never_leaves,
         author: str = "",
     ) -> WriteResult:
-        """Delete the versions that `context` has seen.
+        """Delete the versions that `context` covers, or with None, all that a quorum read returns.
 
-        With None, delete all versions that a read shows. `expect` and `condition` are as in `put`.
-
-        In a bucket that keeps all versions, add a delete marker instead. With a `version_id`,
-        delete that version for good.
+        In a versioned bucket, add a delete marker instead, or permanently delete `version_id`.
+        `expect` and `condition` are as in `put`.
         """
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "delete")
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
-        # Only a guard comes with a context, and a context spares newer versions by itself.
+        # Only a `Guard` can accompany a context, and the context already protects newer versions.
         condition = condition if context is None else None
         asked = self._with_condition(found, key, options, condition, attempt, client_left)
         if asked is not None:
@@ -217,20 +213,20 @@ class Coordinator(BucketOperations):
             return await self.files_of(found, prefix).list(found, query, quorum)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> Upload:
-        """Receive a whole body before its bucket and key are known, and return an upload for `put`.
+        """Receive a body before its bucket and key are known, and return an upload for `put`.
 
-        A form may send the file before the fields that name it. Large bodies wait on this node's
-        disk, until the end of `scope`.
+        An HTML form may send the file before its other fields. Large bodies stay on the local disk
+        until `scope` exits.
         """
         self.replicas.require_joined()
         return replace(upload, body=await self.bodies.stage(upload, scope))
 
     def wall_ms(self) -> int:
-        """Return the time, in milliseconds since 1970."""
+        """Return the Unix time in milliseconds."""
         return self.replicas.wall_ms()
 
     def files_of(self, bucket: Bucket, key: str) -> Files:
-        """Return the way in which a file of this bucket lies in records."""
+        """Return the versioned or unversioned `Files` implementation that handles this key."""
         if keeps_versions(bucket.properties, key):
             return offered(self.seams.versioned, "versioning")
         return self._plain
@@ -250,15 +246,12 @@ class Coordinator(BucketOperations):
         expect: Literal["absent", "present"],
         attempt: Attempt | None,
     ) -> None:
-        """Check with a read quorum that the file is absent or present, as `expect` says.
-
-        Raises `FileExists` or `NoSuchFile` if not.
-        """
+        """Raise `FileExists` or `NoSuchFile` unless a quorum read confirms `expect`."""
         quorum = self.replicas.quorum_for(bucket, options, "read")
         record = await self.files_of(bucket, key).look(bucket, key, quorum)
         if attempt is not None and record.has_write(attempt.write):
-            # An earlier try of this request was stored, so the file may be present or absent
-            # because of it. The write then finds the answer to that try.
+            # An earlier attempt of this request created or deleted the file. The write will return
+            # that attempt's result.
             return
         there = bool(record.siblings())
         if there and expect == "absent":
@@ -279,12 +272,13 @@ class Coordinator(BucketOperations):
         attempt: Attempt | None,
         client_left: Callable[[], bool],
     ) -> ConditionalOrder | None:
-        """Return None without a condition, and for a guard in a bucket that takes no conditions."""
+        """Build a conditional write. Return None without a condition, or for a `Guard` in a bucket
+        that does not support conditions."""
         conditional = self.seams.conditional
         if condition is None or (
             isinstance(condition, Guard) and not (conditional and conditional.is_offered(bucket))
         ):
             return None
-        # With an id of this length, records remember the request after its version is replaced.
+        # Records remember write ids of this length even after their version is superseded.
         attempt = attempt or Attempt(self.replicas.rng.randbytes(RETRY_KEY_BYTES), first=True)
         return ConditionalOrder(bucket, key, options, condition, attempt, client_left)

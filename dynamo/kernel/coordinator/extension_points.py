@@ -1,6 +1,6 @@
-"""The six points at which features take part in the coordinator's operations.
+"""The interfaces through which features extend the coordinator.
 
-`CoordinatorSeams` has one field for each. If it is None, a request that needs it is refused.
+A request that needs an interface without an implementation is rejected.
 """
 
 from __future__ import annotations
@@ -32,26 +32,25 @@ T = TypeVar("T")
 
 
 class Files(Protocol):
-    """The way in which the files of a bucket lie in records.
+    """Maps a bucket's files to records.
 
-    `dynamo.kernel.coordinator.unversioned_files.PlainFiles` has one record for each file, and
-    `dynamo.features.versioning.service.VersionedFiles` one for each version.
+    `PlainFiles` uses one record per file, and the versioning feature one per object version.
     """
 
     def write(self, bucket: Bucket, key: str, order: WriteOrder) -> Awaitable[WriteResult]:
-        """Store the draft of `order` as the file `key`. Without a draft, delete the file."""
+        """Store `order.draft` as the file `key`, or delete the file if it is None."""
 
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
-        """Return the file as a client sees it."""
+        """Read the file's current version."""
 
     async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> Record:
-        """Return the record that tells if the file exists. It may lack the content."""
+        """Read the record that determines whether the file exists. Content may be omitted."""
 
     async def locate(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> str:
-        """Return the key of the record with the file's newest version, even if nodes are away."""
+        """Return the record key of the file's newest version, even if some nodes are down."""
 
     def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Awaitable[Page]:
-        """Return a page of the files that exist."""
+        """Return one page of a listing, without deleted files."""
 
 
 class ConditionalOrder(NamedTuple):
@@ -64,7 +63,7 @@ class ConditionalOrder(NamedTuple):
     attempt: Attempt
     client_left: Callable[[], bool]
     author: str = ""
-    """The encoded author of a delete. A draft has its own."""
+    """The encoded author of a delete. For a write, the author is in the new version."""
 
 
 class ConditionalWrites(Protocol):
@@ -74,71 +73,69 @@ class ConditionalWrites(Protocol):
     """
 
     def is_offered(self, bucket: Bucket) -> bool:
-        """Return True if writes to this bucket can have a condition."""
+        """Return True if this bucket supports conditional writes."""
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
-        """Refuse an order before its body is read, if that is possible and saves much."""
+        """Reject a conditional write before its body is read, where an early check is
+        worthwhile."""
 
     async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file, if the condition holds."""
 
 
 class CurrentFiles(Protocol):
-    """The `Coordinator`, as far as a `QuotaCheck` uses it."""
+    """The subset of `Coordinator` that a `QuotaCheck` needs."""
 
     async def get(self, bucket: str, key: str, *, options: RequestOptions) -> ReadResult: ...
 
 
 class QuotaCheck(Protocol):
-    """The check before a write into a bucket with `max_bytes`.
-
-    `dynamo.features.quotas.service.Quotas` makes it.
-    """
+    """Enforces a bucket's `max_bytes` before a write. Implemented by `dynamo.features.quotas`."""
 
     async def require_room(
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
-        """Raise `BucketFull` if a file of `size` bytes does not fit into its bucket."""
+        """Raise `BucketFull` if a file of `size` bytes would exceed the bucket's quota."""
 
 
 class DeletionCheck(Protocol):
-    """The check before a bucket is deleted: `dynamo.features.object_lock.buckets.BucketLocks`."""
+    """Can veto the deletion of a bucket. Implemented by `dynamo.features.object_lock`."""
 
     def refusal(self, bucket: Bucket) -> Exception | None:
-        """Return the error to raise if the bucket has files, or None if they may go with it."""
+        """Return the error to raise if the bucket is not empty, or None if its files may be
+        deleted."""
 
 
 class Cipher(Protocol):
-    """The encryption of contents: `dynamo.features.encryption.service.Encryption`."""
+    """Encryption at rest. Implemented by `dynamo.features.encryption`."""
 
     async def protect(self, upload: Upload, bucket: Bucket) -> Upload:
-        """Return the upload with a function that encrypts it, and with `KEY_META`."""
+        """Return the upload with its `encrypt` function and `KEY_META` metadata set."""
 
     def content_key(self, version: Version, customer_key: bytes | None = None) -> bytes:
-        """Return the key of a version that has `KEY_META`. The client may have sent a key."""
+        """Return the data key of an encrypted version, using the customer's key if it needs one."""
 
     def decryptor(
         self, content_key: bytes, parts: Sequence[Part], start: int
     ) -> Callable[[bytes], bytes]:
-        """Return a function that decrypts the next bytes of a file, from the byte `start` on."""
+        """Return a function that decrypts consecutive bytes of a file from offset `start`."""
 
 
 class CodedFiles(Protocol):
-    """The contents that lie in fragments:
-    `dynamo.features.erasure_coding.downloads.CodedDownloads`."""
+    """Reads erasure-coded content. Implemented by `dynamo.features.erasure_coding`."""
 
     def origin(
         self, record_id: RecordId, version: Version, copies: ChunkOrigin
     ) -> tuple[ChunkOrigin, Sequence[str]]:
-        """Return where the chunks of a version come from, and the holders of its fragments.
+        """Return the source of a version's chunks, and the nodes that hold its fragments.
 
-        `copies` asks members for full copies. If the version has these, there are no holders.
+        `copies` reads full replicas. A version that is still replicated has no fragment holders.
         """
 
 
 @attrs.frozen(kw_only=True)
 class CoordinatorSeams:
-    """The features of a `Coordinator`. `CoordinatorSeams()` is the Dynamo of the paper."""
+    """The feature implementations injected into a `Coordinator`. All are optional."""
 
     versioned: Files | None = None
     conditional: ConditionalWrites | None = None
@@ -149,7 +146,7 @@ class CoordinatorSeams:
 
 
 def offered(feature: T | None, name: str) -> T:
-    """Return a feature that a request needs. Raise `NotOffered` if this node has none."""
+    """Return `feature`, or raise `NotOffered` if the node was built without it."""
     if feature is None:
         raise NotOffered(f"This request needs {name}, and this node was built without that.")
     return feature

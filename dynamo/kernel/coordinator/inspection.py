@@ -9,15 +9,15 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Inspect, InspectReply
 
 PATIENCE_S = 2.0
-"""Seconds that each node has to answer."""
+"""Timeout in seconds for each inspected replica."""
 
 
 async def inspect_key(
     coordinator: Coordinator, bucket: str, key: str
 ) -> tuple[RecordId, PreferenceList, dict[str, InspectReply | Exception]]:
-    """Ask each replica of a key what it holds right now, for `GET /v1/ring`.
+    """Query the current state of each replica of a key, for `GET /v1/ring`.
 
-    Return the id of its record, its preference list, and the reply or the error of each node.
+    Return the record id, the preference list, and each node's reply or error.
     """
     replicas, view = coordinator.replicas, coordinator.view
     found = await replicas.find_bucket(bucket)

@@ -1,14 +1,13 @@
-"""Writes that wait for this node's disk, and go on without it if it stalls.
+"""Failover for writes that are waiting for a stalled local disk.
 
-Such a write gets its dot inside a commit, and is sent when that is durable. If the disk hangs, its
-client would wait for ever. To ask another owner for a dot is not enough: the commit may still end,
-and one try would then have made two versions. So it depends on how far the write has come:
+Such a write gets its dot inside a local commit. Simply reserving another dot could create two
+versions, since the commit may still complete. So there are two cases:
 
-- If its job has not made the record yet, it never will. Another owner gives the dot.
-- Otherwise that very record is sent, although it may never reach this disk. Its dot is then
-  protected like a reserved one: a crash or a failed commit begins a new actor epoch.
+- If the commit job has not built the record, it is cancelled, and another owner issues the dot.
+- Otherwise that record is replicated before it is durable here. Its dot is protected like a
+  reserved one: a crash or failed commit starts a new actor epoch.
 
-All writes go on at once, because a record may contain the version of an earlier one.
+All waiting writes fail over together, because a record may contain an earlier write's version.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 
 STALL_S = 0.5
-"""Seconds without the end of a commit after which writes no longer wait for the disk."""
+"""Seconds without a completed commit after which the local disk counts as stalled."""
 
 
 class DiskStalls(StorageFault):
-    """This node's disk has not taken a write, and never will."""
+    """The local disk is stalled, and this write is guaranteed not to be committed on it."""
 
     def __init__(self, why: str = SILENT) -> None:
         super().__init__(why)
@@ -40,24 +39,24 @@ class DiskStalls(StorageFault):
 
 @attrs.define(eq=False)
 class OwnWrite:
-    """A write that this node stores with a dot of its own, before `spread` sends it."""
+    """A write that is committed locally, with a local dot, before it is replicated."""
 
     spread: ReplicaFanOut
     record: Record | None = None
-    """The record that its job has made, in the transaction `txn` and in the epoch `signer`."""
+    """The record that the commit job built, in transaction `txn` and as actor `signer`."""
 
     txn: Transaction | None = None
     signer: str = ""
     is_closed: bool = False
-    """True if its job may make no record any more. A full disk runs some jobs a second time, and
-    they could then take the dot of a write that has gone on."""
+    """True once the commit job may no longer build a record. A job that is rerun on a full disk
+    could otherwise reuse the dot of a write that has failed over."""
 
     has_gone_on: bool = False
 
 
 @attrs.define(eq=False)
 class OwnWrites:
-    """The writes whose jobs have not ended."""
+    """Tracks the client writes whose local commits are pending."""
 
     reserver: DotReserver
     clock: IReactorTime
@@ -66,31 +65,32 @@ class OwnWrites:
     _gone_on: int = 0
     _is_watching: bool = False
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
-    """Lets a job make its record either before its write goes on, or not at all."""
+    """Ensures that a commit job builds its record either before failover or not at all."""
 
     _txn: Transaction | None = None
-    """The last transaction in which a record was made."""
+    """The last transaction that built a record."""
 
     @property
     def is_stalled(self) -> bool:
-        """True while this node must store no write with a dot of its own."""
+        """True while failed-over commits are pending. New writes must then reserve their dots."""
         return self._gone_on > 0
 
     def watch(self, write: OwnWrite) -> None:
-        """Let a write go on if the disk stalls before `end`."""
+        """Register a write for failover in case the disk stalls before `end`."""
         self._waiting[write] = None
         if not self._is_watching:
             self._look_later()
 
     def note_record(self, write: OwnWrite, txn: Transaction, record: Record, signer: str) -> None:
-        """Take the record from the job of a write, or raise to undo it. This runs in the commit."""
+        """Save the record that a commit job built, or raise to abort the job. Runs in the
+        commit."""
         with self._lock:
             if write.is_closed:
                 raise DiskStalls
             write.record, write.txn, write.signer, self._txn = record, txn, signer, txn
 
     def end(self, outcome: Record | Failure, write: OwnWrite) -> None:
-        """Send the record of a write whose job has ended, unless it has gone on."""
+        """Replicate a write after its local commit, unless it has already failed over."""
         self._waiting.pop(write, None)
         if write.has_gone_on:
             self._gone_on -= 1
@@ -114,7 +114,7 @@ class OwnWrites:
 
     def _go_on(self) -> None:
         reserver = self.reserver
-        # A crash ends the epoch that is on the disk, and not one that this commit has begun.
+        # A crash retires only the durable actor epoch, not one begun by the pending commit.
         signer = actor_epochs.current_actor(reserver.records.engine.view(), reserver.actor())
         with self._lock:
             going = [

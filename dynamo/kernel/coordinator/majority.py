@@ -1,4 +1,4 @@
-"""Asks the owners of a key until a majority of each ring has answered."""
+"""Sends a request to a key's owners until a majority of each ring has responded."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 
 
 class MajorityInquiry(Inquiry[Any]):
-    """A question to as few owners as make a majority with those that are `done` already.
+    """A hedged request to just enough owners to form a majority with those in `done`.
 
-    The request that began at the moment `since` of `WorkInFlight` counts as in progress while any
-    question is open, even after the wait.
+    Each pending request stays registered in `WorkInFlight` under `since`, even after `run` returns.
     """
 
     def __init__(
@@ -30,22 +29,22 @@ class MajorityInquiry(Inquiry[Any]):
         done: Collection[str] = (),
         first: Collection[str] = (),
     ) -> None:
-        """The owners in `first` are asked before the others."""
+        """The owners in `first` are queried before the others."""
         view, self._quorum, self._known = replication.view, preference.majorities, frozenset(done)
         self._in_flight, self._since = replication.in_flight, since
         me, costs = view.name, {}
         for name in preference.all_owners:
             if name not in done:
-                # Each node prefers the next one by name, so that its questions share batches.
+                # Consistently prefer the next node by name, so that requests share batches.
                 is_away = name != me and not view.is_healthy(name)
                 costs[name] = (name not in first, name != me, is_away, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
         Inquiry.__init__(self, ask, names, 0, replication.pace)
 
     async def run(self, operation: str, until: float) -> None:
-        """Return when a majority has answered.
+        """Wait until a majority has responded. Raises `QuorumNotMet` and `StorageFull`.
 
-        `operation` names the request in errors. Raises `QuorumNotMet` and `StorageFull`.
+        `operation` names the request in error messages, and `until` is its deadline.
         """
         left_s = until - self.clock.seconds()
         if left_s > 0:

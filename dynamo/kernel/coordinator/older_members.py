@@ -1,4 +1,4 @@
-"""The seam for members that cannot reserve dots, and drop the fields that they do not know."""
+"""The extension point for first-release members, which lack dot reservations and newer fields."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ T = TypeVar("T")
 
 
 class OlderMembers(Protocol):
-    """`dynamo.features.first_release.service.FirstRelease` implements it.
+    """Compatibility with first-release members, implemented by `dynamo.features.first_release`.
 
-    A kernel without it refuses such members in the handshake.
+    Without an implementation, the handshake rejects those members.
     """
 
     def would_damage(self, order: WriteOrder) -> bool:
-        """Return True if such a member would damage this write, or show it wrongly."""
+        """Return True if a first-release member would corrupt or misreport this write."""
 
     async def shut_out(self, what: str) -> None:
-        """Refuse such members from now on, because they do not know `what`.
+        """Permanently reject first-release members, because they do not support `what`.
 
-        Raises `NotReady` if the ring has one.
+        Raises `NotReady` if the ring still contains one.
         """
 
     async def forward_or_reserve(
@@ -35,17 +35,17 @@ class OlderMembers(Protocol):
         stamp: int,
         reserve: Callable[[WriteOrder, Sequence[str]], Awaitable[T]],
     ) -> WriteResult | T:
-        """Ask the nodes in `names` for a dot, in this order and each in the way that it knows.
+        """Try `names` in order: forward the write to an old member, or `reserve` from a new one.
 
-        Return the result of a write that an older member has carried out, or else that of
-        `reserve(order, names)`. Raises `QuorumNotMet`, `StorageFull` and `Overloaded`.
+        Return the result of whichever was used. Raises `QuorumNotMet`, `StorageFull` and
+        `Overloaded`.
         """
 
     async def fit_bucket(self, known: Bucket, wanted: Bucket) -> Bucket:
-        """Return the state `wanted`, which follows `known`, in a form that all members can keep.
+        """Adapt the bucket update from `known` to `wanted` so that all members can store it.
 
-        Raises `NotReady` if there is none.
+        Raises `NotReady` if that is impossible.
         """
 
     def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokens:
-        """Return the signer of tokens that all members can verify."""
+        """Return a signer whose context tokens all members can verify."""

@@ -1,7 +1,4 @@
-"""A cache of preference lists, one for each partition.
-
-Every request needs a preference list, and it changes only if the ring or the health of a node does.
-"""
+"""Caches each partition's preference list until the ring or a node's health changes."""
 
 from __future__ import annotations
 
@@ -15,22 +12,20 @@ from dynamo.kernel.ring.ring import Ring
 
 @attrs.define(eq=False)
 class PreferenceCache:
-    """The preference lists by partition. `view.revision` changes when they are out of date."""
+    """Preference lists by partition, invalidated when `view.revision` changes."""
 
     view: ClusterView
     is_isolated: bool = False
-    """True if this node reached fewer than most hosts when the last list was returned."""
+    """True if, at the last lookup, this node could not reach a majority of hosts."""
 
     _revision: int = -1
     _known: dict[tuple[int, int, bool], PreferenceList] = attrs.field(factory=dict)
     _by_ranking: dict[object, PreferenceList] = attrs.field(factory=dict)
-    """In a small cluster, many partitions have the same list."""
+    """Shares one preference list among partitions that rank the nodes identically."""
 
     def preference_list(self, bucket_id: bytes, key: bytes, n: int, strict: bool) -> PreferenceList:
-        """Return the preference list of a key for `n` copies.
-
-        If the ring has fewer hosts than that, the list has as many owners as there are hosts.
-        """
+        """Return a key's preference list for replication factor `n`, capped at the number of
+        hosts."""
         view, ring = self.view, self.view.ring
         if view.revision != self._revision:
             self._revision = view.revision

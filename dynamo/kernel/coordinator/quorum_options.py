@@ -1,11 +1,7 @@
-"""The replication options n, r and w that apply to a request.
+"""Resolves N, R and W from the request, the bucket and the cluster defaults, in that order.
 
-Three places can set them. The request comes first, then the bucket's
-properties, then the cluster's defaults. `resolve_options` combines them:
-
-- A ring with fewer than n members stores as many copies as it has members.
-- r and w of a bucket or of the defaults are reduced to that number as well.
-- A request that itself asks for more nodes than the ring has fails with `QuorumNotMet`.
+Bucket and default values are capped at the size of the ring. A request that explicitly asks for
+more nodes fails with `QuorumNotMet`.
 """
 
 from __future__ import annotations
@@ -29,33 +25,30 @@ class QuorumOptions:
     """The replication options that apply to one request."""
 
     n: int
-    """The number of copies."""
+    """The replication factor."""
     kept: int
-    """The copies that stay. If a request asks for more than its bucket does, the last ones of its
-    `n` nodes delete theirs once the others have the file. So they may lack files that exist."""
+    """Number of permanent replicas. If a request raises `n` above the bucket's, the extra nodes
+    drop their replicas after handoff, so they may lack existing files."""
     r: int
-    """The replicas that must answer a read."""
+    """Number of replicas that must respond to a read."""
     w: int
-    """The replicas that must acknowledge a write."""
+    """Number of replicas that must acknowledge a write."""
     strict: bool
-    """True if only owners count, and no fallbacks."""
+    """True for a strict quorum, in which fallbacks do not count."""
     keeps_latest: bool
-    """True if the bucket keeps only the newest version (`conflicts: latest`), no siblings."""
+    """True for last-write-wins (`conflicts: latest`), False if the bucket keeps siblings."""
     timeout: float
     """Seconds until the request fails."""
     copies: int = 0
-    """The copies that the bucket asks for, even if the ring has fewer members."""
+    """The bucket's configured replication factor, not capped at the size of the ring."""
     is_exact: bool = False
-    """True if the bucket and the request rely on majorities of the owners alone. Reads and writes
-    of a file then have one order that explains all answers, and writes may have conditions."""
+    """True if the request is linearizable: both it and its last-write-wins bucket use strict
+    majority quorums. Conditional writes require this."""
 
     @property
     def listed(self) -> int:
-        """Return among how many nodes `r` are chosen for a listing.
-
-        Nodes whose copies do not stay are asked only if the request wants more answers than there
-        are others.
-        """
+        """The number of replicas from which a listing picks `r`. Temporary replicas are included
+        only if `r` exceeds `kept`."""
         return min(self.n, max(self.kept, self.r))
 
 
@@ -67,7 +60,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     w: Count = "quorum"
     quorum: Literal["sloppy", "strict"] = "sloppy"
     timeout: float = 10.0
-    """Seconds until a request fails, at most."""
+    """The default and maximum request timeout, in seconds."""
 
 
 @lru_cache(maxsize=256)
@@ -78,10 +71,9 @@ def resolve_options(
     members: int,
     operation: str,
 ) -> QuorumOptions:
-    """Return the options that apply to a request on a ring with so many `members`.
+    """Return the effective options of a request on a ring of `members` hosts.
 
-    Raises `QuorumNotMet` if the request asks for more nodes than the ring has, because more may
-    join. Raises `BadRequest` if it asks for more answers than copies, because that can never work.
+    Raises `QuorumNotMet` if the ring is too small, and `BadRequest` if R or W exceeds N.
     """
     _check(options, options.n or properties.n)
     for asked in (options.n, options.r, options.w):
@@ -112,7 +104,7 @@ def resolve_options(
 
 
 def _check(options: RequestOptions, n: int | None) -> None:
-    """Refuse a request that wants more answers than there are copies."""
+    """Raise `BadRequest` if the requested R or W exceeds N."""
     for name, asked in (("r", options.r), ("w", options.w)):
         if n is not None and isinstance(asked, int) and asked > n:
             detail = f"{name} is {asked}, but there are {n} copies. Use at most {n}, or a larger n."

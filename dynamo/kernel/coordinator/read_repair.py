@@ -1,8 +1,7 @@
-"""Read repair: update owners that answered a read with an outdated record (Dynamo §5).
+"""Asynchronous read repair: updates owners that returned a stale record (Dynamo §5).
 
-The repair starts after the client got its answer, so it does not slow the read down. The number of
-repairs at a time is limited, so that many reads do not cause as many writes. If the limit is
-reached, the record is left to a later read.
+Repairs start after the client's response. Beyond a concurrency limit they are skipped, so that a
+burst of reads does not become a burst of writes.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
 UNDER_WAY_MAX = 64
-"""Repairs that may be in progress at the same time."""
+"""Maximum number of concurrent read repairs."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class ReadRepair:
-    """The part of a node that repairs outdated replicas after a read."""
+    """Repairs stale replicas in the background after a read."""
 
     replication: ReplicationContext
     _under_way: int = 0
@@ -40,13 +39,13 @@ class ReadRepair:
         quorum: QuorumOptions,
         since: int,
     ) -> None:
-        """Send the merge of a read to every owner whose record lacked something.
+        """Send a read's merged record to each owner that returned a stale one.
 
-        `since` is the moment at which the read began, from `WorkInFlight.enter`.
+        `since` is the read's token from `WorkInFlight.enter`.
         """
         record = answers.record
         if any(version.stripped for version in record.versions):
-            return  # The read did not need the contents, and fetching them would cost too much.
+            return  # Fetching the content only for the repair would cost too much.
         prefer = self.replication.preferences.preference_list
         owners = prefer(bucket_id, key, quorum.kept, quorum.strict).owners
         merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
@@ -58,7 +57,7 @@ class ReadRepair:
                 continue
             self._under_way += 1
             self.replication.in_flight.enter(since)
-            # The client comes first.
+            # Respond to the client first.
             self.replication.clock.callLater(0, self._send, name, merge, since)
 
     def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:

@@ -1,18 +1,13 @@
-"""Reads of one key: ask R replicas, merge their records, and return the merge.
+"""Quorum reads: query R replicas for a key and merge their records.
 
-Any node can read any key. If it has a copy itself, it reads that first, because that costs nothing.
-To save traffic, only one replica is asked for a whole record. The others send their versions
-without the file contents. If a replica is late or fails, the next node on the preference list is
-asked as well. If the merge shows a version whose content nobody sent, it is fetched at the end.
+The local replica is read first. One replica returns content, and the others only metadata. Slow or
+failed requests are hedged with the next node on the preference list. Content that is missing after
+the merge is fetched last. While the local disk is slow, content comes from the key's primary owner,
+so that each node's page cache holds different files.
 
-While this node's disk is slow, the contents come from the first owner of the key, which may be
-another node. Each node then has to keep only its part of the files in memory. So together they have
-to read far less from their disks.
-
-An answer does not always count towards R. A node may still wait for hints, or may have lost data
-with its disk. Its answer then counts only together with those of the nodes that know what it missed
-(`dynamo.kernel.quorum.counting.ReadTally`). If such a node has just died, the read is *blocked*
-until the replica learns of the death. It is then repeated, within the time-out of the request.
+A replica that awaits hints or has lost data counts towards R only together with the nodes that hold
+its missing writes (`ReadTally`). If one of those has just failed, the read is *blocked*, and is
+retried until the replica learns of the failure or the request times out.
 """
 
 from __future__ import annotations
@@ -38,39 +33,39 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
 PATIENCE_S = 1.0
-"""Seconds of silence after which an owner counts as down, so that fallbacks count instead."""
+"""Seconds that a read waits for an unresponsive owner before fallbacks count in its place."""
 LOOK_S = 2.0
-"""Seconds for which a write with a sloppy quorum waits to learn what the replicas hold."""
+"""Timeout in seconds for the read that precedes a sloppy-quorum write."""
 
 log = make_logger()
 
 
 class ReplicaAnswers(msgspec.Struct, frozen=True):
-    """The result of a read."""
+    """The result of a quorum read."""
 
     record: Record
-    """The merge of all answers."""
+    """The merge of all replicas' records."""
     replicas: tuple[str, ...]
-    """The nodes whose answers count towards R, in the order of their answers."""
+    """The nodes that count towards R, in order of arrival."""
     records: Mapping[str, Record]
     """The record that each node sent."""
     are_equal: bool
-    """True if no node lacks anything that another one has."""
+    """True if all responding replicas have the same versions."""
 
 
 @attrs.define(eq=False)
 class ReadCoordinator:
-    """The part of a node that reads keys for its clients."""
+    """Coordinates quorum reads."""
 
     replication: ReplicationContext
 
     async def read(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool, brief: bool = False
     ) -> ReplicaAnswers:
-        """Ask R replicas for a key and merge their records.
+        """Read a key from R replicas and merge their records. Raises `QuorumNotMet`.
 
-        If `full` is true, the versions that a client sees come with their bytes. With `brief` they
-        may lack their lists of chunks, unless a read repair needs them. Raises `QuorumNotMet`.
+        `full` includes the content of live versions. `brief` allows omitting chunk lists, unless
+        read repair needs them.
         """
         read = QuorumRead(self.replication, bucket_id, key, quorum, brief=brief)
         await read.start()
@@ -93,10 +88,7 @@ class ReadCoordinator:
         return found
 
     async def read_stripped(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
-        """Ask R replicas for a key and merge their records, without the contents of its versions.
-
-        Raises `QuorumNotMet`.
-        """
+        """Read only a key's metadata from R replicas, and merge it. Raises `QuorumNotMet`."""
         read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False)
         await read.start()
         return (await read.repeat_while_blocked()).result().record
@@ -104,20 +96,18 @@ class ReadCoordinator:
     async def read_versions(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
     ) -> ReplicaAnswers:
-        """Ask R replicas for a key, and return the answers of all nodes that answered in time.
+        """Read a key's metadata before a retried write, and return all timely responses.
 
-        This is for a write that the client repeats. The records have no content. With a strict
-        quorum, raise `QuorumNotMet` if too few answers count.
+        Only a strict quorum raises `QuorumNotMet`.
         """
         read = await self._read_for_write(bucket_id, key, quorum)
         return read.result(needs_quorum=quorum.strict)
 
     async def read_shown(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
-        """Return the versions that a read shows, without content, for a delete without a context.
+        """Read the metadata of the versions that a delete without a context must remove.
 
-        The record of a single node is not enough for that, because the node may have missed the
-        last write. If too few nodes answer in time, return `EMPTY`. With a strict quorum, raise
-        `QuorumNotMet` instead.
+        A single replica might have missed the last write. Without R responses, return `EMPTY`, or
+        raise `QuorumNotMet` if the quorum is strict.
         """
         read = await self._read_for_write(bucket_id, key, quorum)
         if read.tally.verdict != "won" and not quorum.strict:
@@ -127,7 +117,7 @@ class ReadCoordinator:
     async def _read_for_write(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
     ) -> QuorumRead:
-        """Return a finished read. A sloppy write can do without its quorum, so it waits less."""
+        """Run the read that precedes a write, with a shorter timeout if the quorum is sloppy."""
         if not quorum.strict:
             quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
         read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
@@ -136,15 +126,14 @@ class ReadCoordinator:
 
 
 class QuorumRead(Poll[str, peer_messages.ReadReply]):
-    """A read in progress: the nodes to ask, and the answers so far.
+    """The state of one quorum read, which ends once R responses count or no longer can.
 
-    It ends when the answers of R replicas count, or when that can no longer happen. Without
-    `with_bytes`, no replica sends the contents of files. `replaces` and `brief` are explained at
-    `peer_messages.Read`.
+    Without `with_bytes`, only metadata is read. See `peer_messages.Read` for `replaces` and
+    `brief`.
     """
 
     is_blocked = False
-    """True if the read has ended because answers depend on members that cannot be reached."""
+    """True if the read failed because stale replicas depend on unreachable members."""
 
     def __init__(
         self,
@@ -165,12 +154,12 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         )
         self._order = names = self._cheapest_first(preference)
         self._gone: list[str] = []
-        """Owners that seem to be down. They are asked last: a late answer is better than none."""
+        """Owners believed to be down, which are queried as a last resort."""
         fallbacks, self._at_once = NOBODY, quorum.r
         if not preference.all_healthy:
             is_healthy = replication.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
-            # Healthy owners first, fallbacks last. Equal nodes stay in their order.
+            # Stable sort: healthy owners first, fallbacks last.
             names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
             self._gone = [owner for owner in preference.owners if owner not in names]
             if sum(name not in fallbacks and is_healthy(name) for name in names) < quorum.r:
@@ -180,7 +169,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         self._have_bytes = not with_bytes
         """True if no further replica has to send the contents."""
         self._begun: BegunRead | None = None
-        """The read of this node's own copy while its disk is at work."""
+        """The local read whose content the disk is still prefetching."""
         self._verdict: Verdict = "pending"
         self.tally = ReadTally(
             quorum.r,
@@ -192,11 +181,10 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         )
 
     def _cheapest_first(self, preference: PreferenceList) -> list[str]:
-        """Return the targets in the order of what it costs to ask them.
+        """Order the replicas by the cost of querying them.
 
-        This node's own record costs nothing, unless it counts only together with others. A request
-        that joins a waiting batch costs little. Nodes whose copies do not stay come last, because
-        they may lack the file (`QuorumOptions.kept`).
+        The local replica comes first unless it is catching up, then peers with a pending batch.
+        Temporary replicas (`QuorumOptions.kept`) may lack the file, and come last.
         """
         view, quorum, costs = self._replication.view, self._quorum, {}
         for name in preference.names_in_ring:
@@ -207,19 +195,19 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             else:
                 costs[name] = 2 - view.replica(name).is_batching
         if costs and quorum.r > 1 and self._replication.records.preloader.is_needed:
-            costs[preference.names_in_ring[0]] = 0  # The node that is asked first sends the bytes.
+            costs[preference.names_in_ring[0]] = 0  # The first node queried returns the content.
         return sorted(costs, key=costs.__getitem__)
 
     def start(self) -> Deferred[None]:
-        """Ask the first replicas, and `wait` for them."""
+        """Query the first replicas, and return a Deferred that fires when the read ends."""
         for _ in range(self._at_once):
             self.ask_next()
         return self.wait(self._quorum.timeout)
 
     async def repeat_while_blocked(self) -> QuorumRead:
-        """Repeat this finished read until it is not blocked or times out. Return the last attempt.
+        """Retry a blocked read until it is unblocked or times out, and return the last attempt.
 
-        No answer carries over, so each attempt gives the same guarantees as a first one.
+        Responses are not reused, so each attempt has the guarantees of a new read.
         """
         read, clock = self, self.clock
         until = min(self._until, clock.seconds() + self._quorum.timeout)
@@ -237,7 +225,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         return read
 
     def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
-        """Return what the read has found. Raises `QuorumNotMet` if too few answers count."""
+        """Return the merged responses. Raises `QuorumNotMet` if fewer than R count."""
         tally = self.tally
         counted = tally.counted()
         if needs_quorum and self._verdict != "won":
@@ -248,14 +236,13 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
 
     def without_answer(self) -> list[str]:
-        """Return the nodes that may have a copy, and have not sent one."""
+        """Return the candidate replicas that have not returned a record."""
         return [name for name in self._all if name not in self.tally.records]
 
     def _ask_hint_holders(self, awaiting: tuple[str, ...]) -> None:
-        """Ask nodes outside the preference list that keep hints for a replica.
+        """Query the nodes outside the preference list that hold hints for a replica.
 
-        They are asked even if this node believes they are down, because the replica may know
-        better.
+        Include nodes believed to be down, since the replica's view may be more recent.
         """
         view = self._replication.view
         for name in awaiting:
@@ -267,9 +254,9 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
                     self._ask(name)
 
     def ask_next(self) -> bool:
-        """Ask one more node. Return False if there is none left.
+        """Query one more node, or return False if none is left.
 
-        A node goes first if an earlier answer counts only together with its answer.
+        Prefer a node that holds the missing writes of a replica that has responded.
         """
         order = self._order or self._gone
         if not order:
@@ -289,7 +276,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         return True
 
     def _ask(self, name: str) -> None:
-        # Only the first replica is asked for the bytes, the others only for their versions.
+        # Only the first replica returns content; the others return metadata.
         full, self._have_bytes = not self._have_bytes, True
         read = peer_messages.Read(
             *self._record_id, full, self._quorum.strict, self._replaces, brief=self._brief
@@ -297,14 +284,11 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         self.ask(name, self._replication.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
-        """Read this node's own record. If the disk is slow, another thread reads it first.
-
-        If other nodes have to answer too, a fast disk reads the body until then.
-        """
+        """Read the local replica, overlapping the disk access with remote requests if possible."""
         full, records = not self._have_bytes, self._replication.records
         if full and self._quorum.r > 1 and not self._replaces:
             begun = records.begin_read(*self._record_id)
-            # If this copy counts only together with others, they have to be asked at once.
+            # A replica that is catching up must trigger its further queries immediately.
             if begun is not None and not self._members_awaited():
                 self._begun, self._have_bytes = begun, True
                 self.open.add(name)
@@ -312,7 +296,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         self._read_here(name, full)
 
     def _finish_begun(self) -> None:
-        """Use this node's own copy, whose body the disk was reading meanwhile."""
+        """Complete the prefetched local read, and count it towards the quorum."""
         begun, self._begun = self._begun, None
         if begun is None:
             return
@@ -320,7 +304,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         try:
             record = begun.finish()
         except Corrupt:
-            # An ordinary read finds what has replaced the body, or reports the damage.
+            # A normal read finds the newer version, or reports the corruption.
             self._read_here(name, True)
         else:
             self._have_bytes = bool(record.versions)
@@ -386,7 +370,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         Poll.note_error(self, name, error)
 
     def finish(self) -> None:
-        self._finish_begun()  # The time may be up before any other node has answered.
+        self._finish_begun()  # The read may time out before any peer responds.
 
     def note_silence(self, left_s: float) -> float:
         self._finish_begun()
@@ -403,7 +387,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         return self._verdict != "pending" or self.is_blocked
 
     def _unreachable(self) -> set[str]:
-        """Return the nodes that this read could not reach, or that are silent and believed down."""
+        """Return the nodes that this read failed to reach, or that are pending and believed
+        down."""
         view, errors = self._replication.view, self.errors.items()
         failed = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
         return failed.union(name for name in self.open if not is_there(view, name))
@@ -427,10 +412,10 @@ async def fetch_contents(
     others: Sequence[str] = (),
     wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
 ) -> Record:
-    """Return the record with the content of its `wanted` versions. Raises `QuorumNotMet`.
+    """Fetch the missing content of a record's `wanted` versions. Raises `QuorumNotMet`.
 
-    It is the merge of `copies`. The nodes in `others` have sent none, and are asked last. If a
-    version was replaced since, the newer one takes its place.
+    `record` is the merge of `copies`. Those nodes are tried first, then `others`. A version that
+    was superseded in the meantime is replaced by its successor.
     """
     names, until = [*copies, *others], replication.clock.seconds() + quorum.timeout
     while lacking := {v.id for v in wanted(record) if v.stripped}:

@@ -1,7 +1,7 @@
-"""The records of the cluster, as one node reads, writes and scans them by quorums.
+"""Quorum reads, writes and scans of individual records.
 
-This is the layer below files: it knows nothing of versioning, conditions or bodies. `Coordinator`
-stands on it, and so does every feature that has to handle single records.
+`Coordinator` and the features build on this layer, which knows nothing of versioning, conditions or
+bodies.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class Replicas:
-    """The replicas of all buckets and records, as this node reaches them."""
+    """A node's entry point for quorum operations on records."""
 
     def __init__(self, buckets: BucketCoordinator, writer: WriteCoordinator, rng: Random) -> None:
         self.buckets, self.writer, self.reader, self.rng = buckets, writer, writer.reader, rng
@@ -45,15 +45,15 @@ class Replicas:
         self.repairer, self.write_back = ReadRepair(replication), WriteBack(replication)
 
     def wall_ms(self) -> int:
-        """Return the time, in milliseconds since 1970."""
+        """Return the Unix time in milliseconds."""
         return self.replication.stamps.wall_ms()
 
     def stamp(self, after: int = 0) -> int:
-        """Return a new stamp of this node's hybrid clock, which is higher than `after`."""
+        """Return a new hybrid logical clock timestamp greater than `after`."""
         return self.replication.stamps.tick(after)
 
     def write_id(self, attempt: Attempt | None) -> bytes:
-        """Return the id of a write: the one that all tries of its request share, or a new one."""
+        """Return the write id derived from the idempotency key, or a random id if there is none."""
         return self.rng.randbytes(WRITE_BYTES) if attempt is None else attempt.write
 
     def require_joined(self) -> None:
@@ -62,12 +62,12 @@ class Replicas:
             raise NotReady(self.view.why_not_joined())
 
     def find_bucket(self, name: str) -> Awaitable[Bucket]:
-        """Return a bucket, as `BucketCoordinator.find` does, once this node has joined."""
+        """Look up a bucket by name. Raise `NotReady` if this node has not joined its cluster."""
         self.require_joined()
         return self.buckets.find(name)
 
     def latest_of(self, bucket: Bucket) -> Bucket:
-        """Return what this node knows of the same generation of a bucket now."""
+        """Return the newest locally known state of `bucket`, unless it was deleted or recreated."""
         known = self.buckets.table.get(bucket.name)
         return known if known.generation == bucket.generation and known.is_there else bucket
 
@@ -89,10 +89,10 @@ class Replicas:
     async def read(
         self, bucket: Bucket, key: str, options: RequestOptions, version_id: str = ""
     ) -> ReadResult:
-        """Ask R replicas for the record of a key, or for that of one of its versions.
+        """Read a key, or one of its object versions, from R replicas. Raises `QuorumNotMet`.
 
-        Owners that lack something get the merged record. The client waits for that only if the
-        quorum is exact and no majority has the record yet. Raises `QuorumNotMet`.
+        Stale owners are repaired. The read waits for the repair only if it must be linearizable and
+        no majority has the record yet.
         """
         quorum = self.quorum_for(bucket, options, "read")
         raw = (record_key(key, version_id) if version_id else key).encode()
@@ -116,7 +116,7 @@ class Replicas:
     async def _bring_up_to_date(
         self, record_id: RecordId, answers: ReplicaAnswers, quorum: QuorumOptions, since: int
     ) -> None:
-        """Send what a read has found to owners that lack it."""
+        """Send the merged result of a read to stale owners."""
         record, copies, sent = answers.record, answers.records, tuple[str, ...]()
         if quorum.is_exact:
             sent = await self.write_back.confirm(record_id, record, copies, quorum, since)
@@ -133,9 +133,9 @@ class Replicas:
         *,
         full: bool = False,
     ) -> Awaitable[T]:
-        """Return the result of `use`, which reads the record of a file and its companions.
+        """Run `use` on a scan of a file's record and its co-located records, and return the result.
 
-        `fetched` records are asked for at first, with their contents if `full` is true.
+        `fetched` is the size of the first page. `full` includes the contents.
         """
         first = Scan(bucket_id, b"", key.encode(), fetched, quorum.strict, file=True, full=full)
         return self.scanner.scan(quorum, first, use)

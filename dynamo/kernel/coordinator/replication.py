@@ -1,12 +1,11 @@
-"""Sending one record to all its replicas.
+"""Replicates one record with a sloppy or strict quorum and hinted handoff (Dynamo §4.6).
 
-Every node on the preference list gets the record at once. If an owner fails or is late, a fallback
-gets the record too, with a hint for the owner (Dynamo §4.6). If no fallback is left, a node that
-has the record keeps the hint.
+The record goes to the whole preference list in parallel. For an owner that fails or is slow, a
+fallback stores the record with a hint. Without a fallback, any node with the record stores the
+hint.
 
-The client is answered after W acknowledgements, but the work goes on. In the end every owner has
-the record, or another node has a hint for it. While the ring changes, all this happens for both
-rings, and each of them needs W acknowledgements (`dynamo.kernel.ring.layout.layout`).
+The write succeeds after W acknowledgements, and replication continues until each owner has the
+record or a hint exists for it. During a ring change, both rings need W acknowledgements.
 """
 
 from __future__ import annotations
@@ -41,29 +40,29 @@ from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
 
 FALLBACK_AFTER_S = 0.3
-"""Seconds of silence after which a fallback gets the record too."""
+"""Seconds to wait for an owner before also sending the record to a fallback."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class ReplicationContext:
-    """The parts of this node that all reads and writes of records use."""
+    """The node components shared by all quorum reads and writes."""
 
     view: ClusterView
     records: RecordStore
-    """This node's own records."""
+    """The local record store."""
     read_dependencies: ReadDependencies
-    """Knows the members that may have writes which this node has lost or missed."""
+    """Tracks which members may hold writes that this node has lost or missed."""
     clock: IReactorTime
     stamps: StampClock
     metrics: Metrics
     in_flight: WorkInFlight
-    """The requests in progress. If the ring has changed, previous owners delete their copies only
-    after every request that began before has ended."""
+    """Tracks requests in progress. After a ring change, former owners keep their replicas until all
+    earlier requests have finished."""
     preferences: PreferenceCache = attrs.field(init=False)
     pace: TimeoutQueue = attrs.field(init=False)
-    """Its time-outs say when the next node is asked as well."""
+    """The shared timer for hedged requests."""
     fallback_pace: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -74,33 +73,33 @@ class ReplicationContext:
     def inquire(
         self, names: Sequence[str], request: PeerRequest[Reply], needed: int = 1
     ) -> Inquiry[Reply]:
-        """Return a question to these nodes, in this order, of which `needed` have to answer."""
+        """Prepare a hedged request that tries `names` in order until `needed` nodes respond."""
         return Inquiry(lambda name: self.view.replica(name).call(request), names, needed, self.pace)
 
 
 class RingWrite:
-    """The part of a write that concerns one ring, and that needs `w` acknowledgements."""
+    """The quorum and fallback state of a write in one ring."""
 
     def __init__(self, preference: PreferenceList, w: int) -> None:
         self.preference = preference
         self.more_fallbacks = list(preference.more_fallbacks)
-        """Healthy nodes that can still be asked in place of an owner."""
+        """Healthy nodes that are still available as fallbacks."""
         self.tally = WriteTally(min(w, len(preference.owners)), spare=len(self.more_fallbacks))
         self.hinted: set[str] = set()
-        """Owners for which another node keeps a hint, or has been asked to."""
+        """Owners for which a hint has been stored or requested."""
         self.replaced_by: dict[str, str] = {}
-        """The fallback that was asked last in place of each absent owner."""
+        """The most recently chosen fallback for each unavailable owner."""
         for target in () if preference.all_healthy else preference.targets:
             if target.fallback_for:
                 self.replace(target.fallback_for, target.name)
 
     def replace(self, owner: str, fallback: str) -> None:
-        """Count the fallback's answer as that of an absent owner."""
+        """Count the fallback's acknowledgement in place of the owner's."""
         self.replaced_by[owner] = fallback
         self.tally.fallback_for[fallback] = owner
 
     def take_fallback(self, owner: str) -> Target:
-        """Return the next fallback, which is now asked in place of `owner`."""
+        """Assign the next available fallback to `owner`, and return it."""
         fallback = self.more_fallbacks.pop(0)
         self.tally.spare = len(self.more_fallbacks)
         self.replace(owner, fallback)
@@ -109,13 +108,13 @@ class RingWrite:
 
 
 class ReplicaFanOut(Poll[Target, MergeReply]):
-    """A record on its way to all replicas.
+    """Sends one record to all its replicas and counts their acknowledgements.
 
-    `answered` fires when each ring has W acknowledgements. It fails at the time-out, or earlier if
-    too few nodes can still acknowledge. To cancel it does not stop the work.
+    `answered` fires when each ring has W acknowledgements, and fails on timeout or once the quorum
+    is unreachable. Cancelling it does not stop replication.
 
-    `since` is the moment of `WorkInFlight` at which the request began. The request counts as in
-    progress from now on, until all nodes have answered. So call `start` or `give_up`.
+    The write is registered in `WorkInFlight`, under the request's token `since`, until all nodes
+    respond. The caller must therefore call `start` or `give_up`.
     """
 
     def __init__(
@@ -133,19 +132,21 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         if preference.second_ring is not None:
             self._rings.append(RingWrite(preference.second_ring, quorum.w))
         self._counted_by: dict[Target, list[RingWrite]] = {}
-        """The rings that count the answer of each target."""
+        """For each target, the rings whose quorum its acknowledgement counts towards."""
         self._unhinted: list[str] = []
         """Owners that need a hint as soon as any node has the record."""
         self._is_stored = self._was_late = False
         self.record: Record | None = None
-        """The record, once it is being sent."""
+        """The record being replicated. None before `start`."""
         self.acks: dict[str, Context] = {}
-        """The nodes that acknowledged, in that order, each with its context for the key."""
+        """The key's causal context on each node that acknowledged, in order of arrival."""
         self.answered: Deferred[None] = Deferred()
 
     def start(self, record: Record, is_stored: bool = False) -> None:
-        """Send the record to all targets. If it `is_stored`, this node has it on disk already, with
-        the hints for absent owners."""
+        """Send the record to all targets.
+
+        `is_stored` means that it is already committed locally, with hints for unavailable owners.
+        """
         self.record, self._is_stored = record, is_stored
         self._merge = Merge(*self._record_id, record, self._quorum.keeps_latest)
         me = self._replication.view.name if is_stored else ""
@@ -162,7 +163,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self._give_each_node_one_role()
         targets = list(self._counted_by)
         if not is_stored:
-            # This node comes last. The thread of its commit would hold up the other messages.
+            # Write locally last, because the commit thread would delay the outgoing messages.
             targets.sort(key=lambda target: target.name == self._replication.view.name)
         for target in targets:
             self._send(target)
@@ -171,21 +172,20 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                 self._keep_hint(owner)
         self._answer_if_decided()
         if self.answered.called:
-            self._timeline = None  # The request does not wait for the others.
+            self._timeline = None  # The client does not wait for the remaining replicas.
         self.begin()
 
     def give_up(self, failure: Failure) -> None:
-        """End the write with an error, because there is no record to send."""
+        """Fail a write whose record could not be created."""
         if not self.answered.called:
             self.answered.errback(failure)
         if not self.open:
             self.finish()
 
     def _give_each_node_one_role(self) -> None:
-        """Ask a node only once that is a target in both rings, in different roles.
+        """Send only one request to a node that has different roles in the two rings.
 
-        If it owns the key in one of them, it stores the record as an owner. Another node then keeps
-        the hint.
+        The owner role takes precedence, and another node stores the hint.
         """
         roles: dict[str, Target] = {}
         for target in sorted(self._counted_by, key=lambda each: bool(each.fallback_for)):
@@ -206,11 +206,10 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self.ask(target, sent)
 
     def _supply_chunks(self, failure: Failure, target: Target, merge: Merge) -> Any:
-        """Send the record again, together with the chunks that the target lacks.
+        """Handle `MissingChunks` by resending the record with the chunks that the target lacks.
 
-        The ring may have changed since the chunks were sent, and added this target. In a single
-        ring, only a target that the write cannot do without gets them now. It may have been
-        restarted during a long upload, or an earlier try of the request had other chunks.
+        A ring change may have added the target after the upload. Otherwise, resend only if the
+        quorum depends on the target, which may have restarted or hold another attempt's chunks.
         """
         failure.trap(MissingChunks)
         if len(self._rings) == 1 and not self._rings[0].tally.depends_on(target.name):
@@ -236,16 +235,13 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self._answer_if_decided()
 
     def _refused_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
-        """End the write because a replica knows that the bucket was deleted, and stores nothing.
-
-        This node has not heard of that yet. The bucket may also have been made again since.
-        """
+        """Fail the write because a replica reports that the bucket has been deleted."""
         why = "the bucket was deleted, and possibly made again"
         for ring in rings:
             ring.tally.add_fault(target.name, why)
         if self.answered.called:
-            # The client may know that the file is stored. It may belong to the new bucket, which
-            # the hint says (`dynamo.kernel.model.isolated_writes`).
+            # The write was acknowledged, and may belong in a recreated bucket. Hinted handoff
+            # decides that (`dynamo.kernel.model.isolated_writes`).
             self._keep_hint(target.fallback_for or target.name)
         else:
             self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, why))
@@ -259,7 +255,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self._answer_if_decided()
 
     def note_silence(self, left_s: float) -> float:
-        """Give each silent owner a fallback. The second time, the client's time is over."""
+        """At the first timeout, add fallbacks for slow owners. At the second, fail the write."""
         if self._was_late:
             self._answer_if_decided(is_late=True)
             return inf
@@ -275,7 +271,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         if not self.answered.called:
             self._answer_if_decided(is_late=True)
         if self._unhinted:
-            # No node has acknowledged. But one that was silent may have stored the record.
+            # No node acknowledged, but an unresponsive one may have stored the record.
             silent = [
                 target.name
                 for target, error in self.errors.items()
@@ -285,9 +281,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self._replication.in_flight.leave(self._since)
 
     def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
-        """Have another node keep the record or a hint for an owner that did not take the record.
+        """Use a fallback, or else store a hint, for an owner that has not acknowledged.
 
-        If a fallback was asked already, its answer is awaited, unless that `is_late` too.
+        If a fallback request is already pending, add another only if `is_late`.
         """
         if owner in ring.hinted:
             return
@@ -303,10 +299,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self._keep_hint(owner)
 
     def _keep_hint(self, owner: str) -> None:
-        """Have a node that holds the record keep a hint for `owner`.
-
-        This is the present node if it has the record, else the first one that acknowledges.
-        """
+        """Store a hint for `owner`: locally if the record is here, else on a node that has it."""
         replication = self._replication
         if self._is_stored:
             is_delete = self._merge.record.is_tombstone()
@@ -330,7 +323,8 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         )
 
     async def _ask_for_hint(self, owner: str) -> None:
-        """Ask the nodes that acknowledged, one after the other, until one keeps the hint."""
+        """Try the nodes that acknowledged the write in turn, until one stores a hint for
+        `owner`."""
         merge, error = msgspec.structs.replace(self._merge, hint_for=owner), None
         for name in list(self.acks):
             try:
@@ -343,9 +337,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         self._ask_for_hints_later(self.acks, [owner])
 
     def _ask_for_hints_later(self, names: Iterable[str], owners: list[str]) -> None:
-        """Have nodes that are out of reach now keep hints for the `owners`.
+        """Keep asking currently unreachable nodes to store hints for `owners`.
 
-        The request has no record. So it may come late, and a write that got nowhere stays undone.
+        The request carries no record, so a late delivery cannot apply a write that failed.
         """
         view, clock = self._replication.view, self._replication.clock
         for name in dict.fromkeys(names):
@@ -372,12 +366,12 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             self.answered.callback(None)
 
     def _error_of(self, tally: WriteTally) -> DynamoError:
-        """Return the error for the client, from a ring that did not get its acknowledgements."""
+        """Return the client's error for a ring that missed its write quorum."""
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
             return StorageFull(f"Too few nodes have room for this write ({tally.fault_summary()}).")
         return QuorumNotMet("write", len(tally.acks), tally.needed, tally.fault_summary())
 
 
 def _covers(context: Context, other: Context) -> bool:
-    """Return True if a context has everything that the other one has."""
+    """Return True if the version vector `context` dominates or equals `other`."""
     return all(context.get(actor, 0) >= n for actor, n in other.items())

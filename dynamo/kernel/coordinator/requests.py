@@ -1,8 +1,4 @@
-"""The arguments and results of the coordinator's operations.
-
-The HTTP APIs translate requests into these types and results back into HTTP.
-`dynamo.kernel.coordinator.coordinator.Coordinator` has the operations.
-"""
+"""The argument and result types of `Coordinator`, which the HTTP APIs translate."""
 
 from __future__ import annotations
 
@@ -19,25 +15,24 @@ from dynamo.runtime.byte_source import ByteSource
 
 
 class RequestOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Replication options of one request. None means that the bucket or the cluster decides."""
+    """Per-request replication options. None selects the bucket's or cluster's default."""
 
     n: int | None = None
-    """The number of copies."""
+    """The replication factor."""
     r: int | Literal["quorum"] | None = None
-    """The replicas that must answer a read."""
+    """Number of replicas that must respond to a read."""
     w: int | Literal["quorum"] | None = None
-    """The replicas that must have a write on disk before the client is answered."""
+    """Number of replicas that must make a write durable before it is acknowledged."""
     quorum: Literal["sloppy", "strict"] | None = None
     """`strict` if only owners count, `sloppy` if fallbacks count as well."""
     timeout: float | None = None
     """Seconds until the request fails. The cluster's default is the upper limit."""
     brief: bool = False
-    """True if a read only serves to describe or `stream` its versions. Those in chunks may then be
-    stripped."""
+    """Whether a read may omit long chunk lists. `Coordinator.stream` fetches them on demand."""
 
 
 STRICT = RequestOptions(quorum="strict")
-"""The options of a request for which only owners count."""
+"""Request options for a strict quorum, in which fallbacks do not count."""
 
 
 class Upload(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,61 +41,59 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     body: ByteSource
     content_type: str = ""
     meta: Mapping[str, str] = {}
-    """The client's own metadata, returned with the file."""
+    """User metadata, returned with the file."""
     notes: Mapping[str, str] = {}
-    """Metadata that clients may change later, without writing the file again."""
+    """Mutable metadata, such as tags, which can change without rewriting the file."""
     in_chunks: bool = False
     """True if even a small body is stored in chunks, so that other files can share them."""
     key: bytes | None = None
-    """The key that the client wants to encrypt the body with, b"" for the cluster's key. None means
-    the bucket's default."""
+    """The customer's encryption key, b"" for the cluster's key, or None for the bucket's
+    default."""
     encrypt: Callable[[bytes], bytes] | None = None
     """Encrypts the next bytes of the body."""
     is_counted: bool = False
-    """True if the bytes are a part of their bucket's size already."""
+    """True if the bytes already count towards the bucket's quota."""
     is_plain: bool = False
-    """True if the body is stored as it is, even if the bucket encrypts files by default."""
+    """True to bypass the bucket's default encryption."""
     describe: Callable[[], dict[str, str]] | None = None
-    """Called when the whole body was read. Returns further metadata, and under `etag` the ETag. The
-    usual one is then not computed."""
+    """Returns extra metadata after the body is read. Its `etag` entry replaces the default ETag."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
     """An acknowledged write or delete."""
 
     coordinator: str
-    """The node that gave the version its dot, or the entry node if the operation needed no dot."""
+    """The node that issued the version's dot, or the receiving node if no dot was needed."""
     clocks: Mapping[str, Context]
     """For each replica that acknowledged, its context for the key after the write."""
     replicas: tuple[str, ...]
-    """The replicas that acknowledged, in the order of their answers."""
+    """The replicas that acknowledged, in order of arrival."""
     context: Context
     """The context to send with a later write that replaces this one."""
     version: Version | None
     """The stored version, None for a delete."""
     version_id: str = ""
-    """Id of the new version in a bucket that keeps all versions, "" elsewhere."""
+    """The new version's id in a versioned bucket, otherwise ""."""
     is_repeated: bool = False
-    """True if an earlier try of the request has made the version."""
+    """True if an earlier attempt of the request created the version."""
 
 
 class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The merged answer of R replicas to a read of one key."""
+    """The merged responses of R replicas to a read of one key."""
 
     bucket: Bucket
     key: str
     coordinator: str
-    """The node that took the request."""
+    """The node that received the request."""
     replicas: tuple[str, ...]
-    """The replicas that count towards R, in the order of their answers."""
+    """The replicas that count towards R, in order of arrival."""
     record: Record
-    """The merged record. `record.siblings()` are the versions to show. If there are none, the file
-    does not exist, but a write should still send `record.context`. Some versions may lack their
-    bytes, which `Coordinator.stream` fetches."""
+    """The merged record. Without `siblings()` the file does not exist, but a later write should
+    still send its `context`. `Coordinator.stream` fetches any omitted content."""
     clocks: Mapping[str, Context]
-    """The context of each replica that answered."""
+    """The causal context of each replica that responded."""
     version_id: str = ""
-    """Id of the version that was read in a bucket that keeps all versions, "" elsewhere."""
+    """The id of the version read from a versioned bucket, otherwise ""."""
 
 
 class ListEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -110,14 +103,14 @@ class ListEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     size: int
     etag: str
     modified_ms: int
-    """Wall-clock time of the write, in milliseconds since 1970."""
+    """Unix time of the write, in milliseconds."""
     content_type: str = ""
     meta: Mapping[str, str] = {}
     """The metadata of the file, as in `Version.meta`."""
     versions: int = 1
     """The number of siblings. The other fields describe the newest one."""
     notes: Documents = ()
-    """The notes of the file, as in `Version.notes`."""
+    """The file's mutable metadata, as in `Version.notes`."""
     is_readable: bool = True
     """False if only the key is known, because too few owners can read the file's record. The file
     may also have been deleted."""
@@ -135,11 +128,12 @@ class Page:
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A try of a request that the client may repeat if it gets no answer."""
+    """One attempt of a request that has an idempotency key."""
 
     write: bytes
-    """The id that all tries of the request share, `RETRY_KEY_BYTES` long."""
+    """The write id shared by all attempts, `RETRY_KEY_BYTES` long."""
     first: bool = False
-    """True if the client says that this is its first try, so no earlier answer is looked for."""
+    """True if the client marks this as its first attempt, which skips the search for earlier
+    ones."""
     is_retry: bool = False
-    """True if the client says that it has tried before. Many clients say neither."""
+    """True if the client marks this as a retry. Many clients set neither this nor `first`."""

@@ -1,8 +1,7 @@
-"""The question for the highest stamp of a key.
+"""Reads a key's highest timestamp before a last-write-wins write.
 
-The version with the highest stamp wins in a bucket with `conflicts: latest`. So before a write, the
-entry node asks most owners for the highest stamp of the key. They answer after the write began, so
-together they know all that was acknowledged before.
+A majority of owners responds after the write began, so the result covers every write that a
+majority acknowledged earlier, regardless of clock skew.
 """
 
 from __future__ import annotations
@@ -18,9 +17,9 @@ from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 
 
 class StampInquiry:
-    """The question to most `owners`. It is sent at once, so that the write can go on meanwhile.
+    """A timestamp read from a majority of `owners`, which starts on construction.
 
-    The node `known` is not asked, because the write learns its stamps in another way.
+    The node `known` counts without being queried, because it issues the dot.
     """
 
     def __init__(
@@ -36,8 +35,8 @@ class StampInquiry:
         view = replication.view
 
         def cost(name: str) -> tuple[bool, bool, bool, str]:
-            # One more question costs nothing for a node that is about to be sent a batch. Otherwise
-            # each node begins with the next one by name, so that all nodes get the same share.
+            # Prefer peers with a pending batch. Break ties in name order after `known`, to spread
+            # the load.
             return not view.is_healthy(name), not view.replica(name).is_batching, name < known, name
 
         names = sorted([name for name in owners if name != known], key=cost)
@@ -46,10 +45,9 @@ class StampInquiry:
         self._ended = self._inquiry.start(patience)
 
     async def highest(self) -> StampReply:
-        """Return the highest stamp, and whether one of the owners knows the write.
+        """Return the highest timestamp, and whether any owner already has this write.
 
-        With a sloppy quorum, this returns after a moment even if too few owners have answered. With
-        a strict one, it raises `QuorumNotMet`.
+        Without a majority, a strict quorum raises `QuorumNotMet`; a sloppy one uses what arrived.
         """
         await self._ended
         answers = self._inquiry.answers

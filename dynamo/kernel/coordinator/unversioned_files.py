@@ -1,4 +1,4 @@
-"""The files of a bucket without versioning: each is the record under its own key."""
+"""Files in unversioned buckets, each stored as one record under its own key."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dynamo.kernel.model.record import Record
 
 @attrs.frozen
 class PlainFiles:
-    """The `Files` of the Dynamo paper."""
+    """The `Files` implementation for unversioned buckets."""
 
     replicas: Replicas
 

@@ -40,7 +40,7 @@ class VersionImport:
             self._coordinator.bodies.discard(self._uncommitted.pop())
 
     async def receive(self, upload: Upload) -> Version:
-        """Send a content, or a part of one, to the replicas. Return a draft that describes it."""
+        """Replicate the content, or one part of it, and return a new version that references it."""
         received = await self._coordinator.contents.receive(
             upload, self._bucket, self._record_key, self._quorum(), self._write_id
         )
@@ -48,7 +48,8 @@ class VersionImport:
         return received.draft
 
     async def commit(self, version: Version, context: Context | None = None) -> None:
-        """Write a version made from a draft. `context` is as in `Coordinator.put`."""
+        """Write a version built from the result of `receive`. `context` is as in
+        `Coordinator.put`."""
         coordinator, bucket, key = self._coordinator, self._bucket, self._record_key
         quorum = self._quorum()  # The ring may have changed while the content arrived.
         await coordinator.replicas.write(

@@ -1,9 +1,8 @@
-"""Brings a record to a majority of its owners before a client learns of it.
+"""Blocking read repair: writes a record to a majority of owners before a read returns it.
 
-While a write is under way, or after it has failed, only some owners have its version. If one read
-showed it and the next one did not, no order of the requests would explain both. So a read first
-writes back what too few owners have (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
-Message-Passing Systems", 1995). If all answers are equal, this costs nothing.
+A pending or failed write may be on only a minority. Returning it from one read but not the next
+would violate linearizability (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
+Message-Passing Systems", 1995). Nothing is written if all responses agree.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Merge, PullAgain, PullAgainReply, Read, ReadReply
 
 SETTLED_MS = 60_000
-"""Age from which a large file is not written back to a second ring, in milliseconds. Its write has
-ended long ago, so the change of the ring brings it there, and a read need not wait for the copy."""
+"""Age in milliseconds after which reads leave a large file's copy in the new ring to
+rebalancing."""
 
 
 @attrs.define(eq=False)
 class WriteBack:
-    """The part of a node that makes sure that a majority has what a request has seen."""
+    """Ensures that a majority of owners stores the record that a request has read."""
 
     replication: ReplicationContext
 
@@ -45,10 +44,9 @@ class WriteBack:
         quorum: QuorumOptions,
         since: int,
     ) -> tuple[str, ...]:
-        """Return when a majority of each ring knows all that `record` does.
+        """Wait until a majority of each ring has `record`, the merge of `copies`.
 
-        `record` is the merge of `copies`, which are the records of some nodes. The result names the
-        nodes that it was sent to. Raises `QuorumNotMet`.
+        Return the nodes that it had to be sent to. Raises `QuorumNotMet`.
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
@@ -75,9 +73,9 @@ class WriteBack:
         return tuple(sent.answers)
 
     async def _send_or_defer(self, name: str, merge: Merge, layout: int) -> None:
-        """Give a future owner a record that a majority of the present owners has.
+        """Send a future owner a record that a majority of the current owners has.
 
-        If its disk is full, its promise to pull from such a majority before reads switch will do.
+        If its disk is full, it may instead commit to pulling the record before it serves reads.
         """
         view = self.replication.view
         try:
@@ -103,8 +101,10 @@ class WriteBack:
         having: Sequence[str],
         latest: bool,
     ) -> list[str]:
-        """Return owners that were not asked yet and have the record. To ask is cheaper than to send
-        it, and also works if their disks are full."""
+        """Return the owners outside `asked` that already have the record.
+
+        Checking is cheaper than writing, and also works on full disks.
+        """
         view, poll = self.replication.view, Poll[str, ReadReply](self.replication.clock)
 
         def found() -> list[str]:

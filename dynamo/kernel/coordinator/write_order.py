@@ -1,4 +1,4 @@
-"""A write of one record, after its bucket was found and its body has arrived."""
+"""The parameters of a record write, once its bucket is resolved and its body received."""
 
 from __future__ import annotations
 
@@ -16,27 +16,26 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 
 
 class WriteOrder(msgspec.Struct, frozen=True):
-    """A write or delete by a client, as `WriteCoordinator` carries it out."""
+    """A write or delete for `WriteCoordinator` to execute."""
 
     bucket_id: bytes
     key: bytes
     draft: Version | None
     """The version to store, None for a delete."""
     context: Context | None
-    """The versions that the client has seen, and that the write replaces. None means all that the
-    node that gives the dot holds, and for a delete all that a read shows."""
+    """The causal context to supersede. None means all versions on the node that issues the dot, or
+    for a delete, all that a quorum read returns."""
     quorum: QuorumOptions
     attempt: Attempt | None = None
-    """The client's retry key, None if the client will not send the request again."""
+    """The client's idempotency key, if it sent one."""
     client_left: Callable[[], bool] = never_leaves
-    """A function that returns True once the client has gone. Its write must then not take
-    effect."""
+    """Returns True once the client has disconnected, in which case the write must be abandoned."""
     after: int = 0
-    """A stamp that the new version's stamp must exceed."""
+    """A timestamp that the new version's timestamp must exceed."""
     is_new_key: bool = False
-    """True if nobody can have written this key before."""
+    """True if the key cannot have been written before, so its timestamps need not be read."""
     author: str = ""
-    """The encoded author of a delete. A draft has its own."""
+    """The encoded author of a delete. For a write, the author is in `draft`."""
 
     @property
     def record_id(self) -> RecordId:
@@ -44,33 +43,33 @@ class WriteOrder(msgspec.Struct, frozen=True):
 
     @property
     def competes_by_stamp(self) -> bool:
-        """Return True if the version needs a higher stamp than those that the owners hold."""
+        """True if the write needs a timestamp above those that the owners hold
+        (last-write-wins)."""
         return self.quorum.keeps_latest and not self.is_new_key
 
     @property
     def may_meet_others(self) -> bool:
-        """Return True for a retry, and for a change of a stored version. Their answers depend on
-        the other tries and locks that have just reached the disk."""
+        """True for retries and metadata updates, whose results depend on attempts or object locks
+        that may just have been committed."""
         is_retry = self.attempt is not None and not self.attempt.first
         return is_retry or (self.draft is not None and bool(self.draft.stamp))
 
     @property
     def write(self) -> bytes:
-        """Return the id of the write. It is empty for a delete that the client does not repeat."""
+        """The write id. Empty for a delete without an idempotency key."""
         if self.draft is not None:
             return self.draft.write
         return b"" if self.attempt is None else self.attempt.write
 
     def result(self, record: Record, acks: Mapping[str, Context], node: str) -> WriteResult:
-        """Return the answer for the client when the nodes in `acks` have stored `record`.
+        """Build the result of a write that the nodes in `acks` stored. `node` issued its dot.
 
-        `node` is the node that gave the version its dot. Raises `Replaced` if this write was done
-        before and a newer one has replaced it.
+        Raises `Replaced` if this is a retry of a write that has since been superseded.
         """
         made: Version | None = None
         if self.draft is not None:
             made = record.version_of(self.draft.write)
-            # A change of notes may have been joined to another state of the same version.
+            # A metadata update may have merged into another revision of the same version.
             if made is None and not self.draft.stamp:
                 raise Replaced
         return WriteResult(
@@ -83,7 +82,7 @@ class WriteOrder(msgspec.Struct, frozen=True):
 
 
 def require_reachable(preference: PreferenceList, w: int) -> None:
-    """Raise `QuorumNotMet` if so many nodes are down that `w` of them cannot store a write."""
+    """Raise `QuorumNotMet` if too few nodes are up to reach the write quorum `w`."""
     for half in preference.by_ring:
         if len(half.targets) < min(w, len(half.owners)) and not half.more_fallbacks:
             raise QuorumNotMet("write", 0, w, f"down: {', '.join(map(spoken_member, half.missed))}")

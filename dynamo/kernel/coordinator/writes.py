@@ -1,19 +1,17 @@
-"""Writes of one key: give the version a dot, then send it to all replicas.
+"""Quorum writes: assign a dot (actor, counter) to a new version, then replicate it.
 
-A try must take effect once, even if messages arrive late or twice. So only the *entry node*,
-which the client talks to, decides what the new version is. All replicas get the same version, and
-merging it twice changes nothing. The version gets its dot in one of two ways:
+Only the coordinator creates the version, and merging is idempotent, so delayed or duplicated
+messages cannot apply a write twice. The dot has one of two sources:
 
-- If the entry node is an owner, it stores the version with a dot of its own, and sends it only
-  after that. So a crash can never make it use the same dot twice. A fallback does the same if the
-  client sent a context. If the disk stalls, the write goes on without it (`own_writes`).
-- Any other entry node asks an owner to reserve a dot (`dynamo.kernel.model.reservations`). A
-  reservation changes no record. So if the owner is silent for a moment, the next one can be asked,
-  and the first answer is used.
+- A coordinator that owns the key commits the version locally before sending it, so a crash cannot
+  cause dot reuse. So does a fallback, if the client sent a context. `local_writes` handles a
+  stalled disk.
+- Any other coordinator reserves a dot from an owner (`dynamo.kernel.model.reservations`).
+  Reservations change no record, so the request can be hedged.
 
-In a bucket with `conflicts: latest` the version with the highest stamp wins. There the entry node
-first asks most owners for their highest stamp, and takes a higher one. An owner with few writes
-also reserves a dot for itself there, so that its client waits for one sync instead of two.
+In a last-write-wins bucket, the coordinator first reads the key's timestamps from a majority of
+owners and picks a higher one. A lightly loaded owner also reserves its dot there, so that all
+replicas sync in parallel.
 """
 
 from __future__ import annotations
@@ -46,37 +44,36 @@ from dynamo.log import make_logger
 from dynamo.runtime.timeline import waiting_for
 
 RENEWAL_S = 60.0
-"""Least seconds between two new actor names that a node takes because too many dots are open."""
+"""Minimum seconds between actor id changes caused by too many outstanding dot reservations."""
 
 FEW_WRITES = 4
-"""While a node coordinates at most so many writes, their clients wait for the disks and not for the
-processor."""
+"""Up to this many concurrent writes, latency is dominated by disk syncs rather than CPU."""
 
 log = make_logger()
 
 
 class OtherTryStored(Exception):
-    """Another try of a request that the client repeats was stored already."""
+    """Another attempt of the same retried request has already been stored."""
 
 
 @attrs.define(eq=False)
 class WriteCoordinator:
-    """The part of a node that writes for its clients and reserves dots for other nodes."""
+    """Coordinates client writes, and reserves dots for other coordinators."""
 
     replication: ReplicationContext
     reserver: DotReserver
     doubtful_buckets: Container[bytes] = ()
-    """The ids of the buckets that an earlier deletion may still end."""
+    """Ids of buckets for which an unresolved deletion may still take effect."""
     is_listened: Callable[[bytes], bool] = lambda bucket_id: False
-    """A function that returns True for the id of a bucket whose feed somebody reads."""
+    """Returns True if the change feed of the bucket with this id has consumers."""
     older: OlderMembers | None = None
     reader: ReadCoordinator = attrs.field(init=False)
     retries: ClientRetries = attrs.field(init=False)
     _own: OwnWrites = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
-    """Time at which the node last took a new actor name because too many dots were open."""
+    """When too many outstanding reservations last forced a new actor id."""
     _writes: int = 0
-    """The writes whose clients wait for an answer."""
+    """Number of client writes in progress."""
 
     def __attrs_post_init__(self) -> None:
         self.reader = ReadCoordinator(self.replication)
@@ -84,10 +81,9 @@ class WriteCoordinator:
         self._own = OwnWrites(self.reserver, self.replication.clock)
 
     async def write(self, order: WriteOrder) -> WriteResult:
-        """Store a version or delete a file, and return when W replicas have acknowledged.
+        """Store a version or delete a file, and return once W replicas have acknowledged.
 
-        Raises `QuorumNotMet`, or `StorageFull` if full disks are the reason. Raises `Replaced` if
-        the client repeats a write that a newer one has replaced.
+        Raises `QuorumNotMet`, `StorageFull`, or `Replaced` for a retry of a superseded write.
         """
         replication, quorum = self.replication, order.quorum
         preferences = replication.preferences
@@ -105,11 +101,11 @@ class WriteCoordinator:
             ):
                 require_reachable(preference, quorum.w)
             if preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
-                # The others may have deleted the bucket and made it again, or an earlier deletion
-                # may arrive late.
+                # The bucket may have been recreated across a partition, or a deletion may be
+                # pending.
                 order = self._mark_isolated(order)
             elif order.draft is None and self.is_listened(order.bucket_id):
-                order = self._with_time(order)  # The tombstone has to stay for the readers.
+                order = self._with_time(order)  # Retain the tombstone for feed consumers.
             if order.attempt is not None and not order.attempt.first:
                 found = await self.retries.look(order, preference)
                 if found.record.has_write(order.write):
@@ -129,19 +125,20 @@ class WriteCoordinator:
             replication.in_flight.leave(since)
 
     async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
-        """Return a delete with the context of all versions that a read shows, if there are any."""
+        """Give a delete the causal context of the versions that a quorum read returns."""
         shown = await self.reader.read_shown(order.bucket_id, order.key, order.quorum)
-        # If a record was lost, its context is too. The node that gives the dot knows that.
+        # A lost record has no context. Leave that case to the node that issues the dot.
         return replace(order, context=shown.context or None)
 
     def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
-        """Return the order so that its record shows that, and when, its bucket was in doubt."""
+        """Flag a write as made while its bucket may have been deleted, and record its time."""
         if order.draft is not None:
             return replace(order, draft=isolated_writes.mark(order.draft))
         return self._with_time(order)
 
     def _with_time(self, order: WriteOrder) -> WriteOrder:
-        """Return a delete with an id, because a record remembers only the time of such a one."""
+        """Give a delete a write id, because records store the time only of deletes that have
+        one."""
         if order.attempt is not None:
             return order
         stamp = self.replication.stamps.tick()
@@ -149,12 +146,11 @@ class WriteCoordinator:
         return replace(order, attempt=Attempt(write, first=True))
 
     def _nodes_for_dot(self, order: WriteOrder, preference: PreferenceList) -> list[str]:
-        """Return the nodes that may give the version its dot, in the order in which to ask them.
+        """Return the nodes that may issue the version's dot, in order of preference.
 
-        This node comes first if it is a target, because its own dot costs no message. A write
-        without a context is an exception. It replaces what the node that gives the dot holds, and a
-        fallback may hold nothing. A delete would then report success and delete nothing, so
-        fallbacks come last, and so do nodes whose copies do not stay (`QuorumOptions.kept`).
+        This node is preferred, since it needs no message. However, a write without a context
+        supersedes only what the issuer holds. Fallbacks and temporary replicas
+        (`QuorumOptions.kept`) may hold nothing, so they come last for such writes.
         """
         me, names = self.replication.view.name, list(preference.names_in_ring)
         blind = preference.owners[order.quorum.kept :]
@@ -170,10 +166,10 @@ class WriteCoordinator:
         return names
 
     def _is_stored_first(self, order: WriteOrder, preference: PreferenceList) -> bool:
-        """Return True if this node's own dot is stored, and False if it is reserved.
+        """Return True to commit locally before replicating, or False to reserve a local dot.
 
-        With a reserved dot all disks sync at the same time, but the node has more work. Where
-        siblings are kept, it would also double the actors in the contexts that clients carry.
+        A reservation lets all disks sync in parallel, but costs more CPU. In buckets with siblings
+        it would also double the number of actors in clients' contexts.
         """
         if self._own.is_stalled:
             return False
@@ -189,16 +185,16 @@ class WriteCoordinator:
         since: int,
         others: Sequence[str],
     ) -> WriteResult:
-        """Store the version here with a dot of this node, and send it to the other replicas.
+        """Commit the version locally with a local dot, then replicate it.
 
-        If this node's disk does not take it, one of the `others` gives the dot.
+        If the local commit fails, reserve a dot from one of `others` instead.
         """
         replication, quorum, record_id = self.replication, order.quorum, order.record_id
         me, spread = replication.view.name, None
         context = order.context
         lacked = replication.read_dependencies.owners_with_missed_writes(*record_id)
         try:
-            # A write without a context replaces all versions, also those that this node has missed.
+            # A write without a context must also supersede versions that this node missed.
             if lacked and (context is None or order.competes_by_stamp):
                 known = await self._known_with_others(order, lacked)
                 stamp = max(stamp, _highest_stamp(known) + 1)
@@ -209,7 +205,7 @@ class WriteCoordinator:
             require_client(order.client_left)
             if self._own.is_stalled:
                 raise DiskStalls
-            # Once on disk, the version has to reach the other replicas, even if the client goes.
+            # Once committed, the version must be replicated even if the client disconnects.
             spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
             self._submit(order, preference, stamp, context, spread)
             await spread.answered
@@ -217,7 +213,7 @@ class WriteCoordinator:
             if spread is not None and spread.record is not None:
                 raise
             if isinstance(error, DiskStalls):
-                others = [*others, me]  # It may be the only owner, and its disk only slow.
+                others = [*others, me]  # This node may be the only owner, and merely slow.
             return await self._publish(order, preference, stamp, since, others, error)
         assert spread.record is not None
         return _result(order, spread.record, spread, me)
@@ -230,7 +226,7 @@ class WriteCoordinator:
         context: Context | None,
         spread: ReplicaFanOut,
     ) -> None:
-        """Hand a write to this node's disk. `spread` then sends its record, or fails."""
+        """Queue the local commit of a write. Its outcome starts or fails the replication."""
         replication, me = self.replication, self.replication.view.name
         own = OwnWrite(spread)
         stored = replication.records.store_client_write(
@@ -252,12 +248,12 @@ class WriteCoordinator:
         waiting_for(me, stored).addBoth(self._own.end, own)
 
     async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
-        """Return this node's record merged with those of the owners that may know more."""
+        """Merge the local record with those of the owners that hold writes this node missed."""
         record_id, latest = order.record_id, order.quorum.keeps_latest
         lost = await self._read_from_others(record_id, lacked, latest)
         known = lost.merge(self.replication.records.read(*record_id, whole=False), latest=latest)
         if order.attempt is not None and known.has_write(order.write):
-            raise OtherTryStored  # This try would replace the other one.
+            raise OtherTryStored  # This attempt would supersede the stored one.
         return known
 
     async def _publish(
@@ -269,13 +265,13 @@ class WriteCoordinator:
         names: Sequence[str],
         refusal: DynamoError | None = None,
     ) -> WriteResult:
-        """Have one of the nodes in `names` reserve a dot, and send the version to all replicas.
+        """Reserve a dot from one of `names`, and send the version to all replicas.
 
-        `refusal` says why this node could not give a dot itself.
+        `refusal` is the error that prevented a local commit, if any.
         """
         view, stamps = self.replication.view, None
         if order.competes_by_stamp and names:
-            # The first node nearly always gives the dot, and its stamps come with that.
+            # The first node almost always issues the dot, and its reply includes its timestamp.
             stamps = self._ask_for_stamps(order, preference, names[0])
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
         found = await (
@@ -287,8 +283,8 @@ class WriteCoordinator:
             return found
         node, reserved = found
         if order.write in reserved.record.replaced:
-            # The reply lacks all versions, also those that are newer than the other try. To publish
-            # it would delete them.
+            # The reply omits all versions, including those newer than the stored attempt, so
+            # replicating it would delete them.
             raise OtherTryStored
         stamp = max(stamp, reserved.stamp + 1)
         if order.competes_by_stamp:
@@ -315,11 +311,10 @@ class WriteCoordinator:
     async def _reserve(
         self, order: WriteOrder, names: Sequence[str], stamp: int, refusal: DynamoError | None
     ) -> tuple[str, ReserveReply]:
-        """Have one of the nodes in `names` reserve a dot. Return the node's name and its reply.
+        """Reserve a dot from one of `names`, and return that node's name and reply.
 
-        A delete with a context needs no dot, unless the bucket is `latest`. There a delete is a
-        version of its own. `refusal` says why this node could not give a dot. It is raised only if
-        no other node gives a reason.
+        A delete with a context needs a dot only in a last-write-wins bucket. `refusal`, the local
+        error, is reported if no other node returns one.
         """
         quorum = order.quorum
         write = b"" if order.draft is None else order.draft.write
@@ -339,9 +334,9 @@ class WriteCoordinator:
         raise QuorumNotMet("write", 0, quorum.w, str(error or "no node answered"))
 
     async def reserve(self, op: Reserve) -> ReserveReply:
-        """Reserve a dot for a write that is published before it is stored. This handles `Reserve`.
+        """Handle `Reserve`: issue a dot for a version that the coordinator will replicate.
 
-        Raises `NotReady` if this node has no actor name yet.
+        Raises `NotReady` if this node has no actor id yet.
         """
         if not self.replication.view.joined:
             raise NotReady(self.replication.view.why_not_joined())
@@ -364,7 +359,7 @@ class WriteCoordinator:
                 "{why} To keep dots unique, this node uses a new actor name from now on.", why=error
             )
         except Overloaded:
-            # Some of the open dots may never be used. A new actor name sets all of them free.
+            # Some reserved dots may never be used. A new actor id releases them all.
             if self.replication.clock.seconds() < self._renewed_at + RENEWAL_S:
                 raise
             self._renewed_at = self.replication.clock.seconds()
@@ -380,10 +375,9 @@ class WriteCoordinator:
         whole: bool = False,
         wanted: Context | None = None,
     ) -> Record:
-        """Return what other owners hold of a key that this node may have lost or missed.
+        """Read a key from the nodes in `lacked`, and merge the records that arrive in time.
 
-        With `whole`, the versions come with their content. One answer that covers the context
-        `wanted` is enough.
+        `whole` includes the content. Stop early if a response covers the context `wanted`.
         """
 
         def has_wanted() -> bool:
@@ -403,7 +397,7 @@ class WriteCoordinator:
     def _ask_for_stamps(
         self, order: WriteOrder, preference: PreferenceList, asked: str
     ) -> StampInquiry:
-        """Ask the owners that make a majority together with the node `asked`."""
+        """Start reading the key's timestamp from enough owners to form a majority with `asked`."""
         write = b"" if order.attempt is None else order.write
         question = peer_messages.StampRead(order.bucket_id, order.key, write)
         return StampInquiry(self.replication, question, preference.owners, asked, order.quorum)
@@ -411,10 +405,10 @@ class WriteCoordinator:
     async def _raise_stamp(
         self, order: WriteOrder, preference: PreferenceList, stamp: int, stamps: StampInquiry
     ) -> int:
-        """Return a stamp that is higher than those that most owners hold of the key.
+        """Return a timestamp above the key's timestamps on a majority of owners.
 
-        `stamp` is above those of the node `stamps.known` already. Raises `OtherTryStored`, because
-        with a higher stamp this try would replace what was written since.
+        `stamp` already exceeds those on `stamps.known`. Raise `OtherTryStored` if an owner knows
+        this write, since a retry with a new timestamp would overwrite later writes.
         """
         quorum = order.quorum
         if order.context and not quorum.strict:
@@ -425,9 +419,9 @@ class WriteCoordinator:
         return max(stamp, found.stamp + 1)
 
     async def _stamp_of_seen(self, order: WriteOrder, preference: PreferenceList) -> int:
-        """Return a stamp that is at least that of the version which the client has read.
+        """Return a timestamp at least as high as that of the version the client read.
 
-        With a sloppy quorum, most owners may lack that version.
+        With a sloppy quorum, a majority of owners may lack that version.
         """
         known = await self._read_from_others(
             order.record_id, preference.names, True, wanted=order.context
@@ -442,8 +436,7 @@ def _highest_stamp(record: Record) -> int:
 
 
 def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:
-    """Return the answer for the client. Warn the operator of a file whose clients do not send the
-    context of their last read."""
+    """Build the write's result, and log a warning if the file is accumulating siblings."""
     if len(record.versions) == VERSIONS_NOTED and order.draft is not None:
         log.warn(
             "The file {key} has {count} concurrent versions. At {limit}, writes that add another "

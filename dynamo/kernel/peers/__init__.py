@@ -1,10 +1,10 @@
-"""Requests between nodes over HTTP. `dynamo.kernel.replica` answers them.
+"""RPC between nodes over HTTP. The request handlers are in `dynamo.kernel.replica`.
 
-remote           a peer: sorts requests into lanes, which `batch_queue` sends; start here
-chunk_queue      chunks on their way to a peer, which share requests too
-peer_link        one HTTP request with its signature and its time limit
-treq_client      treq, on the connections of `peer_agent`
-member_tls       the certificates, if the cluster has a secret
-api              the routes at the other end
-message_table    the seam at which features add messages
+- `remote`: the client for one peer; start here
+- `batch_queue`, `chunk_queue`: batching of messages and of chunks
+- `peer_link`: signing, timeouts and failure reporting for each HTTP request
+- `treq_client`, `peer_agent`: the HTTP client and its connection pool
+- `member_tls`: mutual TLS
+- `api`: the server routes
+- `message_table`: the registry of message types
 """

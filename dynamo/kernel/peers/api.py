@@ -1,18 +1,14 @@
-"""The API for other nodes of the cluster, on the cluster port.
+"""The HTTP routes that peers call on the cluster port.
 
-    POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.batches`)
-    POST /peer/chunks           store some chunks (`dynamo.kernel.wire.chunk_batches`)
-    GET|PUT /peer/chunks/HEX    read or store one chunk of a large file, named by its digest.
-                                `?range=START-STOP` asks a GET for only these bytes, with 206.
-                                `?upload=HEX` names the upload for which a PUT stores it
-    GET /peer/hello?for=NAME    this node's `NodeInfo`, with what it has seen of the member NAME
-    POST /peer/state            exchange the full member lists of both nodes
+    POST /peer/ops           run a batch of requests (`dynamo.kernel.wire.batches`)
+    POST /peer/chunks        store a batch of chunks (`dynamo.kernel.wire.chunk_batches`)
+    GET /peer/chunks/HEX     read a chunk by digest, or only `?range=START-STOP` (status 206)
+    PUT /peer/chunks/HEX     store a chunk, pinned for `?upload=HEX`
+    GET /peer/hello?for=NAME this node's `NodeInfo` and its view of NAME; gossip's TCP probe
+    POST /peer/state         exchange full member lists
 
-Gossip also uses `/peer/hello` to probe a member that does not answer over UDP.
-
-If `cluster.secret` is set, members talk over TLS (`dynamo.kernel.peers.member_tls`). Requests of
-members with an earlier version come without TLS and must be signed
-(`dynamo.kernel.wire.request_signing`).
+With `cluster.secret`, peers authenticate by mutual TLS. Releases that predate TLS sign each request
+instead (`dynamo.kernel.wire.request_signing`).
 """
 
 from __future__ import annotations
@@ -65,7 +61,7 @@ _IS_FOREGROUND, _HAS_CLIENT = attrgetter("is_foreground"), methodcaller("has_cli
 
 
 class PeerApi:
-    """The routes under `/peer/`. `fences` tells which requests their senders have abandoned."""
+    """The routes under `/peer/`. `fences` identifies requests that their senders have abandoned."""
 
     app = ApiRoutes()
 
@@ -83,7 +79,7 @@ class PeerApi:
 
     @app.route("/peer/ops", methods=["POST"])
     def ops(self, request: Request) -> Answer | Deferred[Answer]:
-        # Most batches have arrived already and are answered at once, so they need no coroutine.
+        # Most batches are already buffered and complete synchronously, so avoid a coroutine.
         if type(request.body) is BufferedBody:
             body = request.body.data
             return self._run_batch(body if self._allowed(request, body) else None, request)
@@ -91,7 +87,7 @@ class PeerApi:
         return read.addCallback(self._run_batch, request)
 
     def _run_batch(self, body: bytes | None, request: Request) -> Answer | Deferred[Answer]:
-        """Answer a batch. `body` is None if its signature is missing or wrong."""
+        """Execute a batch of requests. `body` is None if authentication failed."""
         if body is None:
             return self._stranger()
         try:
@@ -119,7 +115,7 @@ class PeerApi:
         wanted = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
         start, stop = (int(wanted[1]), int(wanted[2])) if wanted else (0, None)
         size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
-        # The connection counts the answer afterwards, for as long as the peer has not taken it.
+        # After the read, the connection accounts for the response's memory until it is sent.
         room = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:
             with room:
@@ -135,7 +131,7 @@ class PeerApi:
             return self._stranger()
         try:
             upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
-            with request.site.budget.hold(len(body)):  # So a slow disk slows the senders down.
+            with request.site.budget.hold(len(body)):  # Backpressure from a slow disk.
                 await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
         except StorageFault as error:
             return _refusal(_status_of(error), error)
@@ -150,11 +146,11 @@ class PeerApi:
             data = await request.body.read(chunk.size)
             room = request.site.budget.hold(len(data))
             writes.append(Deferred.fromCoroutine(self._store(chunk, data, room)))
-            del data  # The next chunk may have to wait for the memory of this one.
+            del data  # Reading the next chunk may have to wait for this memory.
         return Answer(200, BYTES, encode_statuses(await all_results(writes)))
 
     async def _store(self, chunk: ListedChunk, data: bytes, room: MemoryLease) -> int:
-        """Store a chunk of a batch, free its memory, and return its status."""
+        """Store one chunk of a batch, release its memory, and return its HTTP status."""
         with room:
             try:
                 await self._local.write_chunk(chunk.digest, data, chunk.upload)
@@ -180,7 +176,7 @@ class PeerApi:
         return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
 
     def _why_not(self, origin: MessageOrigin | None, kinds: set[type[AnyRequest]]) -> str:
-        """Return why the whole batch is refused, or "" if it is accepted."""
+        """Return the reason to reject a whole batch, or "" to accept it."""
         if origin is not None and self._me.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         if any(kind.is_fenced for kind in kinds) and not self._fences.allows(origin):
@@ -192,8 +188,7 @@ class PeerApi:
         return ""
 
     def _stranger(self) -> Answer:
-        """Return the response 401. It has this node's time, so that a peer whose clock is wrong can
-        sign its request again."""
+        """Return a 401 response with this node's time, so a peer with clock skew can sign again."""
         detail = "This node answers only requests signed with its cluster's secret."
         now = b"%.3f" % self._wall_clock()
         challenge = (b"WWW-Authenticate", HEADER)
@@ -201,11 +196,10 @@ class PeerApi:
         return json_answer(content, 401, [(TIME, now), challenge])
 
     async def _read(self, request: Request, limit: int, what: str) -> bytes | None:
-        """Return the body of a request, or None if its signature is missing or wrong.
+        """Return the request body, or None if its signature is missing or invalid.
 
-        The signature covers the body, so it can only be checked after reading. For a large body, a
-        second signature in `ANNOUNCED` covers its length. It is checked before anything is read.
-        Members of the first release do not send it.
+        To avoid buffering large unauthenticated bodies, the signature of the length (`ANNOUNCED`)
+        is checked first. Nodes of the first release do not send that header.
         """
         is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
         if is_unchecked and not self._me.protocol.has_first_release:
@@ -217,17 +211,17 @@ class PeerApi:
         return body if self._allowed(request, body) else None
 
     def _is_known(self, request: Request) -> bool:
-        """Return True if a request needs no signature."""
+        """Return True if the request uses mutual TLS, or the cluster accepts unsigned requests."""
         is_unsigned = HEADER.lower() not in request.head.fields
         return request.isSecure() or (is_unsigned and self._allowed(request, b""))
 
     def _allowed(self, request: Request, body: bytes) -> bool:
         """Return True if the request's signature is valid, or none is needed."""
         if request.isSecure():
-            return True  # The sender has proved by its certificate that it knows the secret.
+            return True  # Authenticated by the client certificate.
         if not self._signer.has_keys:
-            # The sender has a secret and this node has none, so the sender refuses all requests of
-            # this node. Refuse its requests too, so that the mistake shows on both sides.
+            # A sender with a secret rejects this node's unsigned requests. Reject the sender's too,
+            # so that the misconfiguration is visible on both nodes.
             return HEADER.lower() not in request.head.fields
         signature = (request.header(HEADER.lower()) or "").encode("latin-1")
         now = self._wall_clock()
@@ -235,7 +229,7 @@ class PeerApi:
 
 
 def _status_of(error: DynamoError) -> int:
-    """Return the status for a chunk that was not stored."""
+    """Return the HTTP status for a failed chunk write."""
     return 400 if isinstance(error, MissingChunks | Corrupt) else error.http_status or 500
 
 

@@ -26,18 +26,17 @@ from dynamo.kernel.wire.peer_messages import ErrorReply
 
 OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024
-"""The limits of one batch."""
+"""Maximum request count and size of one batch."""
 
 ALONE_BYTES = 256 * 1024
-"""A larger request is sent alone. Most likely it is the record of a file with very many chunks, for
-which the peer needs some time."""
+"""Larger requests, typically records with long chunk lists, get a batch of their own."""
 
 ALONE_MAX = 4
-"""The number of such requests for whose answers no others wait."""
+"""Maximum number of oversized requests that are exempt from the lane's in-flight limit."""
 
 QUEUE_MAX = 10_000
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
-"""The limits of all that waits in one queue."""
+"""Maximum request count and size of one queue."""
 
 LATE_S = 0.01
 """Seconds after which a batch is late, so that others need not wait for it."""
@@ -46,13 +45,12 @@ LATE_MAX = 8
 """The number of batches that may be on their way while some are late."""
 
 GATHER_OPS = 20
-"""A batch that gathers waits while each turn of the reactor adds a request, until it has so many.
-To send it costs both nodes as much as dozens of reads in it."""
+"""Batch size at which coalescing stops. One HTTP request costs as much CPU as dozens of reads."""
 
 Replies = Sequence[PeerReply]
 Send = Callable[[Sequence[AnyRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
 Batch = dict[Deferred[PeerReply], AnyRequest]
-"""Requests in their order, each under the Deferred that waits for its reply."""
+"""The requests of a batch in order, keyed by the Deferred for each reply."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -65,33 +63,33 @@ class BatchQueue:
     """Sends one batch, and returns one reply for each request, in the same order."""
     _in_flight_max: int = 1
     _filled: set[BatchQueue] = attrs.field(factory=set)
-    """Contains this queue while requests wait in it."""
+    """The node's non-empty queues. This queue adds and removes itself."""
     _is_slow: Callable[[], bool] = lambda: False
     """True while a batch may wait for a slow disk. Then more are sent if the last one is late."""
     _gathers: bool = False
-    """True if a busy node fills a batch before it sends it."""
+    """Whether to delay a batch for as long as each reactor iteration adds a request."""
     _is_quiet: Callable[[], bool] = lambda: False
-    """True while the node has so little to do that a request would wait for company in vain."""
+    """Returns True if the node is nearly idle, so that waiting would not enlarge a batch."""
     _last_count: int = 0
-    """Requests in the last batch. After a single one, the next does not wait for company."""
+    """Size of the previous batch. Coalescing is skipped after a batch of one."""
     _in_flight: int = 0
-    """Batches on their way for which others wait."""
+    """Number of unanswered batches, excluding oversized requests."""
     _alone: int = 0
-    """Large requests on their way for which no others wait."""
+    """Number of unanswered oversized requests."""
     _sent_at: float = 0.0
     """Time when the last batch was sent."""
     _flushing: bool = False
     _queue: deque[tuple[AnyRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
     _queued_bytes: int = 0
     _gave_up: int = 0
-    """Requests that callers cancelled since the queue was last cleared of them."""
+    """Number of cancellations since cancelled requests were last removed from the queue."""
     _under_way: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        """Queue one request. The Deferred fires with its reply.
+        """Queue a request and return a Deferred for its reply.
 
-        Fails with the error that the peer reported, with a `PeerFault`, or with `Overloaded` if the
-        queue is full. If the caller cancels the Deferred, the request may still be carried out.
+        Fails with the peer's error, a `PeerFault`, or `Overloaded` if the queue is full. A
+        cancelled request may still be executed.
         """
         while len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX:
             if not self._gave_up:
@@ -102,13 +100,13 @@ class BatchQueue:
         if self._flushing:
             return done
         if self._last_count == 1 and not self._in_flight and self._is_quiet():
-            self._flush()  # So the peer works while this node does the rest of its turn.
+            self._flush()  # The peer can start before this reactor iteration ends.
         else:
             self._flush_soon()
         return done
 
     def fail_waiting(self, error: Exception) -> None:
-        """Let all requests fail that have not been sent yet."""
+        """Fail all requests that have not been sent yet."""
         waiting, self._queue = self._queue, deque()
         self._queued_bytes = self._gave_up = 0
         self._filled.discard(self)
@@ -124,12 +122,12 @@ class BatchQueue:
 
     @property
     def is_batching(self) -> bool:
-        """Return True if a batch is being collected, so that one more request costs little."""
+        """True if requests are queued, so that another one would share their batch."""
         return bool(self._queue)
 
     @property
     def is_overflowing(self) -> bool:
-        """Return True if more requests wait than one batch can carry."""
+        """True if the queued requests exceed one batch."""
         return len(self._queue) > OPS_MAX or self._queued_bytes > BYTES_MAX
 
     def _given_up(self, _: object) -> None:
@@ -138,7 +136,7 @@ class BatchQueue:
             self._clock.callLater(0, self._break_off)
 
     def _break_off(self) -> None:
-        """Cancel every batch in which no caller waits for any request any more."""
+        """Abort each in-flight batch whose requests have all been cancelled."""
         for sent, batch in list(self._under_way.items()):
             if all(done.called for done in batch):
                 sent.cancel()
@@ -161,7 +159,7 @@ class BatchQueue:
         return self._clock.seconds() - self._sent_at > LATE_S
 
     def _gather(self, count_before: int = 0) -> None:
-        """Send the next batch, unless this turn has added to it and the next one may too."""
+        """Send the next batch, or wait another reactor iteration if the batch is still growing."""
         count = len(self._queue)
         if count_before < count < GATHER_OPS and max(count, self._last_count) > 1:
             self._clock.callLater(0, self._gather, count)
@@ -175,10 +173,10 @@ class BatchQueue:
         while self._queue and len(batch) < OPS_MAX:
             op, done, each = self._queue[0]
             if batch and (size + each > BYTES_MAX or each > ALONE_BYTES):
-                break  # A large request goes alone, so that no other fails with it.
+                break  # Isolate an oversized request, so that it cannot fail others.
             self._queue.popleft()
             self._queued_bytes -= each
-            if not done.called:  # It is called if the caller cancelled while the request waited.
+            if not done.called:  # Skip cancelled requests.
                 batch[done] = op
                 size += each
                 if each > ALONE_BYTES:
@@ -202,7 +200,7 @@ class BatchQueue:
     def _end_batch(
         self, result: Replies | Failure, sent: Deferred[Replies], is_alone: bool
     ) -> None:
-        """Make way for the next batch, and give each caller its reply or the batch's failure."""
+        """Schedule the next batch, and give each caller its reply or the batch's failure."""
         batch = self._under_way.pop(sent)
         if is_alone:
             self._alone -= 1
@@ -223,7 +221,7 @@ class BatchQueue:
     def _hand_out(self, replies: Replies, batch: Batch) -> None:
         if len(replies) != len(batch):
             raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
-        if replies[0] == AGAIN:  # Then nothing was done, and trying again could go on for ever.
+        if replies[0] == AGAIN:  # No progress, so retrying could loop forever.
             raise PeerBroke(self.peer, "answered no request of a batch")
         for (done, op), reply in zip(batch.items(), replies, strict=True):
             if done.called:
@@ -242,5 +240,5 @@ class BatchQueue:
 
 
 def weight(op: AnyRequest) -> int:
-    """Return about how many bytes a request has on the wire. Only writes carry much data."""
+    """Estimate the encoded size of a request in bytes."""
     return 100 + op.payload_bytes()

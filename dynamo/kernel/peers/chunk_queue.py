@@ -1,7 +1,7 @@
-"""The chunks for one peer. Those of one turn of the reactor share a request.
+"""Batches the chunks written to one peer during a reactor iteration into one HTTP request.
 
-A request costs both nodes about as much as to encrypt and decrypt a chunk. No chunk waits for the
-answer to another, so a slow disk at the peer gets all of them at once.
+A request costs about as much CPU as encrypting and decrypting a chunk. Batches are sent
+concurrently, so that the peer can write them in parallel.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dynamo.kernel.peers.peer_agent import WholeBody
 from dynamo.kernel.wire.chunk_batches import CHUNKS_MAX, ListedChunk, encode_head
 
 BATCH_BYTES = 4 * 1024 * 1024
-"""Bytes after which a batch is full. A larger one would gain little, and might time out."""
+"""Target size of a chunk batch. Larger batches gain little and risk timeouts."""
 
 
 class _Waiting(NamedTuple):
@@ -30,18 +30,18 @@ class _Waiting(NamedTuple):
 
 @attrs.define(eq=False)
 class ChunkQueue:
-    """The chunks that are sent at the end of this turn."""
+    """The chunks to send to one peer at the end of the current reactor iteration."""
 
     _clock: IReactorTime
     _send: Callable[[WholeBody, int], Coroutine[Any, Any, Sequence[int]]]
-    """Sends a body with so many chunks, and returns the status of each."""
+    """Sends a batch, given its body and chunk count, and returns each chunk's HTTP status."""
 
     _waiting: deque[_Waiting] = attrs.field(factory=deque)
 
     def put(self, digest: bytes, data: bytes, upload: bytes) -> Deferred[int]:
-        """Send a chunk, and return the peer's status for it. Fails with a `PeerFault`.
+        """Send a chunk and return its HTTP status. Fails with a `PeerFault`.
 
-        If the caller cancels the Deferred, the chunk may still be stored.
+        A cancelled chunk may still be stored.
         """
         if not self._waiting:
             self._clock.callLater(0, self._flush)
@@ -58,7 +58,7 @@ class ChunkQueue:
 
 
 def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]]]:
-    """Remove the first chunks. Return the body of their request, and those who wait for it."""
+    """Dequeue one batch. Return its request body and the Deferred of each chunk."""
     batch, size = list[_Waiting](), 0
     while waiting and size < BATCH_BYTES and len(batch) < CHUNKS_MAX:
         batch.append(waiting.popleft())
@@ -70,7 +70,7 @@ def _take_batch(waiting: deque[_Waiting]) -> tuple[WholeBody, list[Deferred[int]
 def _hand_out(
     result: Sequence[int] | Failure, body: WholeBody, statuses: list[Deferred[int]]
 ) -> None:
-    body.pieces = ()  # The frames of a failure keep the body until a garbage collection.
+    body.pieces = ()  # A failure's traceback would retain the chunks until garbage collection.
     for at, status in enumerate(statuses):
         if isinstance(result, Failure):
             status.errback(result)

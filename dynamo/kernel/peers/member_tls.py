@@ -1,13 +1,11 @@
-"""TLS between the members of a cluster with a secret. Both sides show a certificate.
+"""Mutual TLS between cluster members.
 
-Nobody can make these certificates without the secret. If the operator signs them instead
-(`cluster.tls`), nobody can make them without the operator's authority.
+Certificates are derived from the cluster secret, or issued by the operator's CA (`cluster.tls`).
+The client also verifies the member name, so it never sends data to another node that has taken over
+the address.
 
-A node that dials a member also checks the member's name. So a stranger at the address of a dead
-member gets nothing, and neither does another member that has taken over the address.
-
-While a cluster is given a secret, or while members of an earlier version are there, nodes also
-accept plain connections (`dynamo.http.optional_tls`).
+Plaintext is also accepted while a secret is being introduced, or while members predate TLS
+(`dynamo.http.optional_tls`).
 """
 
 from __future__ import annotations
@@ -41,10 +39,10 @@ from dynamo.kernel.wire.member_certificates import authority, certified_name, ce
 from dynamo.text.pem import CertificateWithKey
 
 _WRONG_TIME = (9, 10)
-"""OpenSSL's codes for a certificate that has not begun, and for one that has ended."""
+"""OpenSSL verification errors: certificate not yet valid, certificate expired."""
 
 _UNSIGNED = (2, 7, 18, 19, 20, 21)
-"""OpenSSL's codes for a certificate whose chain leads to none of the authorities."""
+"""OpenSSL verification errors for a chain that does not lead to a trusted CA."""
 
 
 def member_certificate(
@@ -53,11 +51,11 @@ def member_certificate(
     seconds: Callable[[], float],
     on_new_authorities: Callable[[], None] = lambda: None,
 ) -> FileCertificate | MemberTls | None:
-    """Return the certificate that other nodes see, or None if the cluster has no secret.
+    """Return the certificate that this node presents to peers, or None without a cluster secret.
 
     `serial()` returns a random number above 1, and `seconds` is a monotonic clock.
-    `on_new_authorities` is called when the operator's file with the authorities has changed. Raise
-    `BadCertificate` if the operator's files do not work.
+    `on_new_authorities` is called when the CA file changes. Raise `BadCertificate` if the
+    configured files are invalid.
     """
     cluster, name = config.cluster, config.node.name
     if not cluster.secrets:
@@ -73,11 +71,10 @@ def member_certificate(
 
 
 def takes_plain(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool:
-    """Return True if some of these members may still talk without TLS.
+    """Return True if the cluster port must accept plaintext connections.
 
-    They have an earlier version, or the cluster is being given a secret. If the operator signs the
-    certificates, all members need one. Otherwise somebody with the secret could claim to be such a
-    member.
+    That is needed for members that predate TLS, and while a secret is being introduced. It is never
+    allowed with operator-issued certificates, because the secret alone would bypass the CA.
     """
     if cluster.tls.cert is not None:
         return False
@@ -87,10 +84,10 @@ def takes_plain(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool
 
 
 def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWithKey) -> Loaded:
-    """Load the authorities of all members, and the certificate of the member `name`.
+    """Load the trusted CAs and the certificate of member `name` from the `cluster.tls` files.
 
-    `files` are those in `cluster.tls`. If it only has the authorities, the member shows the
-    certificate `derived`. Raise `BadCertificate` if others would refuse the certificate.
+    If only a CA file is configured, present the `derived` certificate. Raise `BadCertificate` if
+    peers would reject the certificate.
     """
     authorities, own = read_pem_file("cluster.tls.ca", files[0], read_chain), files[1:]
     shown = read_pair("cluster.tls", *own) if own else derived
@@ -133,7 +130,7 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
 
 
 def _is_for_both_sides(certificate: x509.Certificate) -> bool:
-    """Return True if the certificate may be used by the client and by the server."""
+    """Return True if the certificate allows both serverAuth and clientAuth."""
     try:
         usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
@@ -142,10 +139,9 @@ def _is_for_both_sides(certificate: x509.Certificate) -> bool:
 
 
 def member_context(shown: CertificateWithKey, authorities: bytes) -> SSL.Context:
-    """Return the settings for connections between members.
+    """Return a mutual TLS context that presents the chain `shown` and trusts `authorities`.
 
-    The certificate `shown` may have further ones behind it, up to one in `authorities`. Raise
-    `SSL.Error` if the key does not belong to it, and `ValueError` if the data is not PEM.
+    Raise `SSL.Error` if the key does not match, and `ValueError` for invalid PEM.
     """
     own, *chain = x509.load_pem_x509_certificates(shown.certificate)
     context = SSL.Context(SSL.TLS_METHOD)
@@ -165,10 +161,10 @@ def member_context(shown: CertificateWithKey, authorities: bytes) -> SSL.Context
 
 
 def certified_names(certificate: x509.Certificate) -> frozenset[str]:
-    """Return the members that a certificate can belong to, by their `certified_name`.
+    """Return the `certified_name` of each member that may present this certificate.
 
-    The nodes' own certificates contain this name. Those of an operator contain the member's name as
-    the common name, or as a host name. Such a certificate is good for all members of that host.
+    A derived certificate contains one such name. An operator-issued one has the node name as its CN
+    or SAN, and is valid for all processes of that node.
     """
     subject = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     found = {str(name.value) for name in subject}
@@ -184,9 +180,9 @@ def certified_names(certificate: x509.Certificate) -> frozenset[str]:
 
 @implementer(IOpenSSLContextFactory)
 class MemberTls:
-    """The certificate of one process, made from the cluster's secret.
+    """A member's TLS context, with a certificate derived from the cluster secret.
 
-    `secrets` has the present secret first. `serial()` returns a random number above 1.
+    `secrets` lists the current secret first. `serial()` returns a random number above 1.
     """
 
     def __init__(
@@ -196,18 +192,19 @@ class MemberTls:
         self.use_secrets(secrets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
-        """Show new connections a certificate of the first secret, and trust those of all."""
+        """For new connections, derive the certificate from the first secret and trust all
+        secrets."""
         trusted = b"".join(authority(secret, self._cluster) for secret in secrets)
         shown = certify(secrets[0], self._cluster, self._name, self._serial())
         self._context = member_context(shown, trusted)
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a connection to or from another member."""
+        """Return the TLS context for both incoming and outgoing peer connections."""
         return self._context
 
 
 def _verify(connection: Any, found: Any, error: int, depth: int, is_valid: int) -> bool:
-    """Return True if the other side's certificate is valid, and has the name that was dialled."""
+    """Return True if the peer's certificate is valid and belongs to the expected member."""
     expected = connection.get_app_data()
     if depth or not expected:
         return bool(is_valid)
@@ -215,10 +212,7 @@ def _verify(connection: Any, found: Any, error: int, depth: int, is_valid: int) 
 
 
 def dial_member(tls: IOpenSSLContextFactory, certified: str) -> SSL.Connection:
-    """Return the client's side of a TLS connection.
-
-    `certified` is the name in the certificate of the expected member, or "" for any member.
-    """
+    """Return a TLS client connection that expects the certificate name `certified` ("" for any)."""
     connection = SSL.Connection(tls.getContext(), None)
     connection.set_app_data(certified)
     connection.set_connect_state()

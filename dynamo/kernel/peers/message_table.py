@@ -1,7 +1,7 @@
-"""The seam at which features add messages between nodes.
+"""The registry of peer message types.
 
-A feature lists its classes as `MESSAGES` in its `messages.py`, and `dynamo.node.messages` makes the
-table of all. The functions that answer them go into `LocalReplica.handlers`.
+Each feature exports `MESSAGES` from its `messages.py`, and `dynamo.node.messages` combines them.
+Handlers are registered in `LocalReplica.handlers`.
 """
 
 from __future__ import annotations
@@ -17,14 +17,13 @@ from dynamo.kernel.wire.batches import BatchDecoder
 from dynamo.kernel.wire.message import AnyRequest, PeerMessage, PeerReply, PeerRequest
 
 Substitute = Callable[[Replica, Any], Deferred[Any]]
-"""Gets the reply to a request from a member that does not know it, by sending an older one."""
+"""Emulates a request with older messages, for a peer whose release does not support it."""
 
 
 class MessageTable:
-    """The messages that a node knows: those of the kernel, and those `of_features`.
+    """Decoders for the kernel's and the features' messages. Nodes may share one instance.
 
-    Build it once, since any number of nodes can share it. Raises `TypeError` if a tag is used
-    twice. `dynamo.features.first_release.substitutes` has the only `substitutes`.
+    Raises `TypeError` for a duplicate tag. Only `dynamo.features.first_release` has `substitutes`.
     """
 
     def __init__(
@@ -53,4 +52,4 @@ class MessageTable:
 
 
 KERNEL_MESSAGES = MessageTable()
-"""The table of a node without features."""
+"""The message table of a node without features."""

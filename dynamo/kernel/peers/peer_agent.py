@@ -1,11 +1,8 @@
-"""Connections to peers, as an agent for treq.
+"""A minimal HTTP agent and connection pool for treq requests to peers.
 
-Most requests to a peer are small, so their fixed cost counts. Twisted's own agent can talk to any
-server, and needs three times the processor time for such a request. This one does only what nodes
-need of each other: one request at a time on each connection, and an answer that is read as a whole.
-
-It never sends a request twice by itself, because only the coordinator knows whether a write may be
-repeated.
+Twisted's general agent needs three times the CPU for a small request. This one supports only one
+request at a time per connection, with a fully buffered response. It never retries, because only the
+caller knows whether a request is idempotent.
 """
 
 from __future__ import annotations
@@ -47,39 +44,37 @@ from dynamo.runtime.stalls import timed
 SCHEME = b"http://"
 CONNECT_S = 2.0
 IDLE_MAX = 64
-"""Idle connections that are kept open to one peer. Each chunk on its way may need one, and a
-handshake in TLS costs about as much as a chunk."""
+"""Maximum idle connections per peer. A TLS handshake costs about as much CPU as sending a chunk."""
 
 IDLE_S = 30.0
-"""An idle connection is closed after this time, or at most twice this time. The peer would close it
-after 75 seconds."""
+"""Idle connections close after one to two such periods, before the server's 75 s timeout."""
 
 ANY_MEMBER = "any"
-"""Stands for the name of a member that is not known yet. A certified name is a hash."""
+"""Placeholder for an unknown member name. It cannot collide with certified names, which are
+hashes."""
 
 TRANSFER_BYTES = 1024 * 1024
-"""Bytes that one system call may send. A chunk has as many."""
+"""Maximum bytes per socket call: one chunk."""
 
 READ_BYTES = 64 * 1024
-"""Bytes that one system call may receive, until an answer turns out to be larger. To reserve memory
-for a whole chunk each time would make a small request a quarter more expensive."""
+"""Initial read buffer size. A chunk-sized buffer would make small requests 25% more expensive."""
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""A peer that sends a larger answer breaks the protocol. This bounds the memory of one request."""
+"""Maximum response size. A larger response is a protocol error."""
 
 PEERS_MAX = 4096
-"""Addresses that are remembered."""
+"""Maximum number of cached peer addresses."""
 
 OWN_FIELDS = b"x-dynamo-"
-"""The beginning of the headers that are read of an answer. Above all, `Content-Encoding` is not:
-treq would unpack such an answer, beyond any limit."""
+"""Prefix of the response headers passed to treq. `Content-Encoding` must not reach treq, which
+would decompress the body without a size limit."""
 
 _DONE = Failure(ResponseDone())
 
 
 @implementer(IBodyProducer)
 class WholeBody:
-    """The body of a request to a peer. Its pieces are in memory, and are written at once."""
+    """An in-memory request body whose buffers are written without being joined."""
 
     def __init__(self, *pieces: bytes) -> None:
         self.pieces, self.length = pieces, sum(map(len, pieces))
@@ -90,7 +85,7 @@ class WholeBody:
         return succeed(None)
 
     def pauseProducing(self) -> None:
-        """Do nothing, because all is written."""
+        """Do nothing: `startProducing` has written the whole body."""
 
     resumeProducing = stopProducing = pauseProducing
 
@@ -100,7 +95,7 @@ _NO_BODY = WholeBody()
 
 @implementer(IResponse)
 class PeerResponse:
-    """The answer of a peer, with its whole body."""
+    """A peer's HTTP response with a fully buffered body."""
 
     version = (b"HTTP", 1, 1)
     phrase = b""
@@ -118,32 +113,32 @@ class PeerResponse:
         protocol.connectionLost(_DONE)
 
     def setPreviousResponse(self, response: IResponse) -> None:
-        """Do nothing, because peers redirect nobody."""
+        """Do nothing: peers never redirect."""
 
 
 @attrs.define(eq=False)
 class _Peer:
-    """The way to one address, and the idle connections to it, the last used one at the end."""
+    """The endpoint of one peer address and its idle connections, most recently used last."""
 
     endpoint: IStreamClientEndpoint
     host: bytes
-    """The value of the header `Host`."""
+    """The value of the `Host` header."""
     dial_tls: Callable[[], SSL.Connection] | None
-    """Returns the TLS for a new connection. None without TLS."""
+    """Creates the TLS state for a new connection. None for plaintext."""
     idle: list[PeerConnection] = attrs.field(factory=list)
     idle_max: int = IDLE_MAX
     connected_at: float = -inf
 
 
 class PeerConnection(Protocol):
-    """An open connection. It carries one request at a time, and waits in `_Peer.idle` between."""
+    """A pooled HTTP connection to a peer, carrying one request at a time."""
 
     transport: Any
 
     def __init__(self, peer: _Peer) -> None:
         self._peer = peer
         self._writer: DirectWriter | None = None
-        """None with TLS."""
+        """Writes directly to the socket. None for TLS connections."""
         self._answer: Deferred[IResponse] | None = None
         self._fields: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
@@ -153,22 +148,22 @@ class PeerConnection(Protocol):
         self._size = 0
         self._is_complete = False
         self._is_last = False
-        """True if the peer closes the connection after its answer."""
+        """True if the peer will close the connection after this response."""
         self.is_unused = False
-        """True if there was no request since the agent last looked for unused connections."""
+        """True if no request has used the connection since the last idle check."""
 
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
             self._writer = DirectWriter(self.transport)
         self._tcp = tcp_below(self.transport)
-        # Every request is written as a whole, so there is nothing to wait for (Nagle's algorithm).
+        # Requests are written whole, so Nagle's algorithm would only add latency.
         self._tcp.setTcpNoDelay(True)
-        # Twisted sends at most 128 KiB at a time. With this, a whole chunk needs one system call.
+        # Raise Twisted's limit of 128 KiB, so that a chunk needs one system call.
         self._tcp.SEND_LIMIT = TRANSFER_BYTES
         self._tcp.bufferSize = READ_BYTES
 
     def ask(self, request: list[bytes]) -> Deferred[IResponse]:
-        """Send a request, which may be in pieces. To cancel the Deferred breaks the connection."""
+        """Send an encoded HTTP request. Cancelling the Deferred aborts the connection."""
         self.is_unused = False
         self._answer = Deferred(self._give_up)
         if self._writer is None:
@@ -183,14 +178,14 @@ class PeerConnection(Protocol):
 
     def close(self) -> None:
         """Close an idle connection."""
-        self._peer.idle.remove(self)  # Now, so that no request takes it before it is closed.
+        self._peer.idle.remove(self)  # Prevent reuse while the connection is closing.
         self.transport.loseConnection()
 
     @timed
     def dataReceived(self, data: bytes) -> None:
         if self._answer is None:
             if self in self._peer.idle:
-                self.close()  # Nobody has asked for these bytes.
+                self.close()  # Unsolicited data.
             return
         self._size += len(data)
         if self._size > READ_BYTES // 2:
@@ -209,7 +204,7 @@ class PeerConnection(Protocol):
         if self in self._peer.idle:
             self._peer.idle.remove(self)
         if reason.check(ConnectionLost):
-            # The peer was probably restarted, so the other connections lead nowhere either.
+            # The peer probably restarted, so its other connections are dead too.
             for connection in list(self._peer.idle):
                 connection.close()
         self._fail(reason)
@@ -249,7 +244,7 @@ class PeerConnection(Protocol):
 
 
 class _Dial(Factory):
-    """A try to connect to a peer. The log has no line for it, because many fail."""
+    """The factory for one connection attempt. Attempts often fail, so they are not logged."""
 
     noisy = False
 
@@ -264,10 +259,7 @@ class _Dial(Factory):
 
 @implementer(IAgent)
 class PeerAgent:
-    """All connections of a node to its peers. `reactor` opens them.
-
-    Requests to a `dynamo.kernel.peers.treq_client.secured_address` use `tls`.
-    """
+    """A node's connection pool for all peers. Requests to a `secured_address` use `tls`."""
 
     def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:
         self._reactor, self._tls = reactor, tls
@@ -281,10 +273,9 @@ class PeerAgent:
         headers: Headers | None = None,
         bodyProducer: Any = None,
     ) -> Deferred[IResponse]:
-        """Send a request. `bodyProducer` is a `WholeBody`, if there is a body.
+        """Send a request, with a `WholeBody` or None as `bodyProducer`.
 
-        The Deferred fails if the connection cannot be opened, or if it breaks before the answer is
-        complete.
+        Fails if the connection cannot be opened, or is lost before the response is complete.
         """
         end = uri.index(b"/", len(SCHEME))
         peer = self._peers.get(uri[:end]) or self._add_peer(uri[:end])
@@ -320,7 +311,7 @@ class PeerAgent:
         return max(times, default=-inf)
 
     def close(self) -> None:
-        """Close all idle connections now, and the others after their answers."""
+        """Close idle connections now, and busy ones after their responses."""
         if self._look is not None:
             self._look.cancel()
             self._look = None
@@ -330,12 +321,12 @@ class PeerAgent:
                 connection.close()
 
     def start_over(self) -> None:
-        """Open new connections from now on. Those in use are closed after their answers."""
+        """Retire all existing connections, so that later requests open new ones."""
         self.close()
         self._peers.clear()
 
     def _close_unused(self) -> None:
-        """Close the connections that nobody has used since the last call."""
+        """Close the connections that have been idle since the previous call."""
         idle = [connection for peer in self._peers.values() for connection in peer.idle]
         for connection in idle:
             if connection.is_unused:
@@ -344,7 +335,7 @@ class PeerAgent:
         self._look = self._reactor.callLater(IDLE_S, self._close_unused) if idle else None
 
     def _add_peer(self, where: bytes) -> _Peer:
-        """Remember how to reach `where`, the beginning of a URL up to its path."""
+        """Create the pool entry for `where`, the scheme and authority of a URL."""
         if len(self._peers) >= PEERS_MAX:
             self.start_over()
         if any(not 0x20 < byte < 0x7F for byte in where):
@@ -358,8 +349,8 @@ class PeerAgent:
         return peer
 
     def _endpoint(self, uri: URI) -> IStreamClientEndpoint:
-        # HostnameEndpoint tries several addresses of a name, 0.3 s apart. For an IP address that
-        # would only delay the news that the connection was refused.
+        # HostnameEndpoint staggers attempts by 0.3 s. For an IP address, that would only delay
+        # detecting a refused connection.
         host = uri.host.decode()
         if isIPAddress(host):
             return TCP4ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)

@@ -1,6 +1,6 @@
-"""HTTP requests to one peer: they are signed or encrypted, limited in time, and sent with treq.
+"""Authenticated HTTP requests to one peer, each with a timeout.
 
-Every request ends. Without an answer it raises a `PeerFault`, and failure detection hears of it.
+A request without a response raises `PeerFault` and is reported to the failure detector.
 """
 
 from __future__ import annotations
@@ -28,16 +28,13 @@ from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER
 OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
 
 SILENT_S = 1.0
-"""If a request is cancelled after this many seconds of silence, that counts against the peer."""
+"""A request that is cancelled after waiting this many seconds counts as a peer failure."""
 
 Body = bytes | WholeBody
 
 
 class PeerLink:
-    """The way to the member `name`, which listens at `address` ("host:port").
-
-    `me` hears the outcome of each request, for failure detection.
-    """
+    """Sends HTTP requests to member `name` at "host:port", and reports their outcomes to `me`."""
 
     def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
         self._client, self._me, self.name, self.address = client, me, name, address
@@ -46,21 +43,20 @@ class PeerLink:
         self._ahead_s = 0.0
         """Seconds by which the peer's clock is ahead of this node's."""
         self._timeouts: TimeoutQueue | None = None
-        """One timer for all requests with the usual limit. Most members never need it."""
+        """Shared timer for requests with the default timeout, created on first use."""
 
     @property
     def signs(self) -> bool:
-        """True if requests are signed, because the cluster has a secret and this way has no TLS."""
+        """True if requests must be signed: the cluster has a secret, but this link has no TLS."""
         client = self._client
         return client.signer.signs and not (client.has_tls and self._me.speaks_tls(self.name))
 
     async def ask(
         self, method: str, path: str, body: Body = b"", timeout: float | None = None
     ) -> tuple[int, bytes]:
-        """Send one request, and return the status and the body of the answer.
+        """Send a request, and return the response's status and body.
 
-        A signature contains the time and expires soon. If the peer refuses it, it tells its own
-        time, and the request is signed again with that. So a wrong clock costs one more request.
+        If the peer rejects the signature, retry once with the peer's time, to tolerate clock skew.
         """
         timeout = self._client.timeout if timeout is None else timeout
         for is_repeated in (False, True):
@@ -92,14 +88,14 @@ class PeerLink:
         raise PeerBroke(self.name or self.address, OTHER_SECRET)
 
     def give_up(self) -> None:
-        """Let the requests with the usual limit time out now."""
+        """Expire all in-flight requests that use the default timeout."""
         if self._timeouts is not None:
             self._timeouts.expire()
 
     def _send(
         self, method: str, url: EncodedURL, headers: Headers | None, body: Body
     ) -> Deferred[Any]:
-        """Begin a request. Its answer is read once, so treq need not keep a copy."""
+        """Start a treq request. The response is read only once, so treq need not buffer it."""
         return self._client.http.request(
             method,
             url,
@@ -112,7 +108,7 @@ class PeerLink:
         )
 
     def _sign(self, method: bytes, path: bytes, given: Body) -> Headers:
-        """Return the headers that prove a request to be a member's."""
+        """Return the signature headers for a request."""
         body = given if isinstance(given, bytes) else b"".join(given.pieces)
         now = self._client.wall_clock() + self._ahead_s
         headers = Headers({HEADER: [self._client.signer.sign(now, method, path, body)]})
@@ -123,7 +119,7 @@ class PeerLink:
         return headers
 
     def _start_timer(self, seconds: float, late: Callable[[], None]) -> Any:
-        """Call `late` after so many seconds. Return a timer with `active()` and `cancel()`."""
+        """Call `late` after `seconds`. Return a timer with `active()` and `cancel()`."""
         if seconds != self._client.timeout:
             return self._clock.callLater(seconds, late)
         if self._timeouts is None:
@@ -131,11 +127,11 @@ class PeerLink:
         return self._timeouts.start_timeout(late)
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
-        """Tell failure detection of an error that counts against the peer. Return it as a fault."""
+        """Convert an error to a `PeerFault`, and report it to the failure detector if relevant."""
         if isinstance(error, PeerBroke):
             return error
         if isinstance(error, CancelledError):
-            # A read is often cancelled because other replicas were faster. That is no fault.
+            # Reads are routinely cancelled when other replicas respond first.
             if waited_s >= SILENT_S:
                 self._me.report_request(self.name, False)
             return PeerUnreachable(self.name, "did not answer before the request was cancelled")
@@ -143,13 +139,13 @@ class PeerLink:
         if isinstance(error, ConnectError | ConnectingCancelledError):
             return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SSL.Error):
-            # One of the two does not know the other's secret, or this is another node.
+            # The secrets differ, or another node now has this address.
             return PeerBroke(self.name or self.address, OTHER_SECRET)
         return PeerUnreachable(self.name, f"the request failed ({error})")
 
 
 def _time_of(response: IResponse) -> float | None:
-    """Return the time that a peer tells when it refuses a signature, or None if it tells none."""
+    """Return the peer's wall-clock time from a 401 response, or None if missing or invalid."""
     try:
         told = float(response.headers.getRawHeaders(TIME, [b""])[0])
     except ValueError:

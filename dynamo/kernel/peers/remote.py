@@ -1,9 +1,7 @@
-"""The stored data of another node, reached over peer HTTP.
+"""The `Replica` interface of another node, implemented over HTTP.
 
-Requests wait in a queue for each `Lane`. Chunks that are written have a queue of their own. Each
-chunk that is read is a request.
-
-`dynamo.kernel.peers.peer_link` sends each request.
+Messages are batched in one queue per `Lane` (request class), and chunk writes in a separate queue.
+Each chunk read is its own request.
 """
 
 from __future__ import annotations
@@ -41,18 +39,18 @@ from dynamo.kernel.wire.peer_messages import ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
 
 REFUSALS = (400, 413)
-"""The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
+"""HTTP statuses with which a peer rejects a malformed or oversized batch."""
 
 
 class _Refusal(msgspec.Struct):
-    """The body of a response that has no chunk."""
+    """The JSON error body of a failed chunk read."""
 
     error: str = ""
     detail: str = ""
 
 
 class RemoteReplica:
-    """The peer `name` at `address` ("host:port"). It connects at the first request."""
+    """The client for peer `name` at "host:port". It connects on first use."""
 
     def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
         self._client, self._me, self.name, self.address = client, me, name, address
@@ -67,7 +65,7 @@ class RemoteReplica:
         return (self._queues.get(op.lane) or self._add_queue(op.lane)).call(op)
 
     def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        """Do without sending `op`, because the peer would refuse the whole batch for it."""
+        """Emulate or fail a request that the peer's release would reject along with its batch."""
         substitute = self._client.messages.substitutes.get(type(op))
         if substitute is None:
             return fail(PeerRefused(self.name, "runs an older release, which cannot do this"))
@@ -80,7 +78,7 @@ class RemoteReplica:
         self._link.give_up()
 
     def _add_queue(self, lane: Lane) -> BatchQueue:
-        # Queues are made on demand: in a large cluster most members never talk to each other.
+        # Created on demand, because most members of a large cluster never talk to each other.
         queue = self._queues[lane] = BatchQueue(
             self.name,
             self._client.reactor,
@@ -103,7 +101,7 @@ class RemoteReplica:
     def write_chunk(
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
-        # A signature could only be checked when the peer has a whole batch in memory.
+        # Signed requests are not batched: the peer would have to buffer a batch to verify it.
         if self._protocol.version_of(self.name) < CHUNK_BATCHES or self._link.signs:
             status = Deferred.fromCoroutine(self._send_chunk(digest, data, upload))
         else:
@@ -130,8 +128,7 @@ class RemoteReplica:
     async def _send_batch(self, ops: Sequence[AnyRequest]) -> Sequence[PeerReply]:
         """Send a batch and return its replies.
 
-        If the peer refuses the batch, send each half by itself. In the end only the operation
-        that the peer cannot take fails, and not the others of its batch.
+        A rejected batch is bisected, so that only the offending request fails.
         """
         if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
@@ -152,9 +149,9 @@ class RemoteReplica:
         return replies
 
     async def _ask(self, method: str, path: str, body: Body = b"") -> tuple[int, bytes]:
-        """Send a request, and once more if its connection was reset.
+        """Send an idempotent request, and retry once if the connection was reset.
 
-        After a power cut of the peer, an idle connection is dead, and only a request shows that.
+        A pooled connection to a peer that lost power looks open until it is used.
         """
         try:
             return await self._link.ask(method, path, body)
@@ -163,20 +160,20 @@ class RemoteReplica:
                 raise
             with suppress(PeerUnreachable):
                 return await self._link.ask(method, path, body)
-            raise  # The first fault says that the peer may have got the request.
+            raise  # Only the first error shows that the request may have arrived.
 
     async def _read_chunk(self, digest: bytes, start: int, stop: int | None) -> bytes:
         query = "" if stop is None else f"?range={start}-{stop}"
         code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}{query}")
         if code not in (200, 206):
             raise self._read_error(digest, code, data)
-        return data if code == 206 else data[start:stop]  # Earlier releases send all of it.
+        return data if code == 206 else data[start:stop]  # Older releases ignore the range.
 
     def _read_error(self, digest: bytes, code: int, body: bytes) -> DynamoError:
-        """Return whether a chunk is absent, is corrupt, or the peer cannot tell.
+        """Classify a failed chunk read: the chunk is missing, corrupt or unreadable.
 
-        The body decides, because older releases answer 404 in all three cases. They also report an
-        I/O error as corruption. A chunk that really is corrupt is absent at the next request.
+        Older releases return 404 for all three, so the error body decides. Their reports of
+        corruption may be I/O errors; a truly corrupt chunk is reported missing on the next read.
         """
         try:
             refusal = msgspec.json.decode(body, type=_Refusal)

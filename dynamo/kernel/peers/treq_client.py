@@ -25,17 +25,16 @@ class ClosedJar(IndexableCookieJar):
         """Send no cookie."""
 
     def extract_cookies(self, response: object, request: object) -> None:
-        """Take no cookie."""
+        """Store no cookie."""
 
 
 NO_COOKIES = ClosedJar()
 
 
 class PeerUrl(EncodedURL):
-    """A URL that is ASCII already, so that treq sends it as it is.
+    """An ASCII URL that treq sends without re-encoding.
 
-    hyperlink would encode it again for each request, and would refuse hosts that are no names of
-    IDNA, such as `::1` and `node_1`.
+    hyperlink would encode it for every request, and reject non-IDNA hosts like `::1` and `node_1`.
     """
 
     def to_uri(self) -> PeerUrl:
@@ -50,14 +49,14 @@ class PeerUrl(EncodedURL):
 
 
 def secured_address(address: str, certified: str) -> str:
-    """Return the address for requests over TLS. `certified` is the name in the certificate of the
-    expected member, or "" for any member."""
+    """Return an address that selects TLS and expects the certificate name `certified` ("" for
+    any)."""
     return f"{certified or ANY_MEMBER}@{address}"
 
 
 @lru_cache(maxsize=PEERS_MAX)
 def peer_url(address: str, path: str) -> EncodedURL:
-    """Return the URL of `path` (with its first slash) on the peer at `address` ("host:port")."""
+    """Return the URL of the absolute `path` on the peer at "host:port"."""
     text = f"{SCHEME.decode()}{address}{path}"
     if not text.isascii():
         text = EncodedURL.from_text(text).to_uri().to_text()
@@ -67,10 +66,7 @@ def peer_url(address: str, path: str) -> EncodedURL:
 def peer_client(
     reactor: Any, tls: IOpenSSLContextFactory | None = None
 ) -> tuple[HTTPClient, PeerAgent]:
-    """Return the client for all requests to peers, and its agent, which the caller has to close.
-
-    Requests to a `secured_address` use `tls`.
-    """
+    """Return the treq client for peer requests and its agent, which the caller must close."""
     agent = PeerAgent(reactor, tls)
     return HTTPClient(agent, NO_COOKIES, _whole_body), agent
 
@@ -81,7 +77,7 @@ def _whole_body(data: Any) -> WholeBody:
 
 @attrs.frozen(kw_only=True)
 class PeerClient:
-    """All that the connections of one node to its peers share."""
+    """The HTTP client, settings and state shared by all of a node's `RemoteReplica`s."""
 
     http: HTTPClient
     reactor: Any
@@ -90,16 +86,16 @@ class PeerClient:
     messages: MessageTable
 
     timeout: float
-    """The usual limit of a request, in seconds."""
+    """Default request timeout in seconds."""
 
     has_tls: bool = False
-    """True if requests go over TLS to the members that speak it."""
+    """Whether to use TLS with the members that support it."""
 
     is_slow: Callable[[], bool] = lambda: False
-    """Returns True while this node's disk is slow. Those of the peers are then likely to be too."""
+    """Returns True while local disk reads are slow, which suggests that the peers' are too."""
 
     is_quiet: Callable[[], bool] = lambda: False
-    """Returns True while this node has hardly more than one read or write in progress."""
+    """Returns True while this node is nearly idle, with about one request in progress."""
 
     filled: set[BatchQueue] = attrs.field(factory=set)
-    """The queues in which requests are waiting."""
+    """The batch queues that hold unsent requests."""

@@ -1,8 +1,7 @@
-"""Several chunks in one request to a peer.
+"""The wire format for sending several chunks in one HTTP request.
 
-The body has the length of its head in four bytes, the head, and then the bytes of the chunks. The
-head lists the chunks, so the peer can store each one as soon as it has arrived. The answer has an
-HTTP status for each.
+The body is a four-byte header length, a header that lists the chunks, and their data. The receiver
+can thus store each chunk as it arrives. The response has one HTTP status per chunk.
 """
 
 from __future__ import annotations
@@ -15,21 +14,21 @@ from dynamo.errors import BadRequest, PeerBroke
 from dynamo.runtime.byte_source import ByteSource
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""Bytes of the largest chunk that a node takes."""
+"""Maximum chunk size that a node accepts."""
 
 CHUNKS_MAX = 16
-"""Chunks in one batch."""
+"""Maximum number of chunks per batch."""
 
 _LENGTH_BYTES = 4
 _HEAD_BYTES_MAX = 4096
 
 
 class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk in the head of a batch."""
+    """One entry of a chunk batch's header."""
 
     digest: bytes
     upload: bytes
-    """The name of the upload that needs it, or b""."""
+    """The id of the upload that pins the chunk, or b""."""
 
     size: int
 
@@ -39,13 +38,13 @@ _STATUSES = msgspec.msgpack.Decoder(list[int])
 
 
 def encode_head(chunks: Sequence[ListedChunk]) -> bytes:
-    """Return what comes before the bytes of these chunks."""
+    """Return the length-prefixed header of a chunk batch."""
     head = msgspec.msgpack.encode(chunks)
     return len(head).to_bytes(_LENGTH_BYTES) + head
 
 
 async def read_head(body: ByteSource) -> list[ListedChunk]:
-    """Read the beginning of a batch. Raises `BadRequest` unless it describes the rest."""
+    """Read the header of a chunk batch. Raise `BadRequest` unless it matches the body's length."""
     length = int.from_bytes(await body.read(_LENGTH_BYTES))
     try:
         chunks = _HEAD.decode(await body.read(min(length, _HEAD_BYTES_MAX)))
@@ -60,12 +59,12 @@ async def read_head(body: ByteSource) -> list[ListedChunk]:
 
 
 def encode_statuses(statuses: Sequence[int]) -> bytes:
-    """Return the answer to a batch."""
+    """Encode the response to a chunk batch."""
     return msgspec.msgpack.encode(statuses)
 
 
 def decode_statuses(peer: str, answer: bytes, count: int) -> list[int]:
-    """Return the statuses of `count` chunks. Raises `PeerBroke`."""
+    """Decode the response to a batch of `count` chunks. Raise `PeerBroke` if it is malformed."""
     try:
         statuses = _STATUSES.decode(answer)
     except msgspec.DecodeError:

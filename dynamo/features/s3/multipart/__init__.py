@@ -1,12 +1,11 @@
-"""Uploads in several parts.
+"""S3 multipart uploads.
 
-An upload that is not complete lives in companions of its object
-(`dynamo.kernel.ring.ring.position`), which no listing shows:
+An incomplete upload is stored in hidden records:
 
     KEY \\0 part/UPLOAD/NUMBER     the content of a part, always in chunks
-    KEY \\0 list/UPLOAD            the list of the parts, while the upload is being completed
-    \\0 upload/KEY \\0 UPLOAD       the upload itself, with the headers to store
+    KEY \\0 list/UPLOAD            the part list, during completion
+    \\0 upload/KEY \\0 UPLOAD       the upload marker, with the object's headers
 
-The parts lie on the nodes that will own the object. Completing the upload writes one record that
-names the chunks of all parts, so no content moves. The id of an upload begins with its time.
+Parts are co-located with their object (`dynamo.kernel.ring.ring.position`), so completion only
+writes a record that references their chunks. An upload id begins with its creation time.
 """

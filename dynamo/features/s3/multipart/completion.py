@@ -1,4 +1,4 @@
-"""CompleteMultipartUpload and AbortMultipartUpload, which end an upload."""
+"""CompleteMultipartUpload and AbortMultipartUpload."""
 
 from __future__ import annotations
 
@@ -48,23 +48,23 @@ from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import results_in_batches
 
 PART_BYTES_MIN = 5 * 1024 * 1024
-"""Size that every part but the last must have."""
+"""Minimum size of every part except the last."""
 
 UPLOAD_META = HIDDEN_MARK + "upload"
-"""Metadata with the id of the upload that made an object. So "complete" can be repeated."""
+"""Metadata key for the id of the upload that created an object. It makes completion idempotent."""
 
 _NUMBER = re.compile("[0-9]{1,9}")
 
 _BODY_BYTES_MAX = 4 * 1024 * 1024
 _MARKS_OF_PART = 30
-"""As many tags and attributes describe a part that is listed with several checksums."""
+"""Maximum number of XML tags and attributes per listed part."""
 
 operations = Operations()
 
 
 @attrs.frozen
 class _ListedPart:
-    """A part as the request to complete an upload lists it."""
+    """One `Part` element of a CompleteMultipartUpload request."""
 
     number: int
     etag: str
@@ -74,28 +74,27 @@ class _ListedPart:
 
 @operations.route("POST /bucket/key?uploadId", "PutObject")
 async def complete(store: S3Store, call: S3Call) -> Answer:
-    """Make the object from the parts that the body lists.
+    """Assemble the object from the listed parts.
 
-    If the same request comes again, because its answer was lost, it succeeds again. With other
-    parts it fails, because the object does not consist of these. If the client disconnects after
-    the object was stored, the upload is deleted all the same.
+    A retry with the same parts succeeds again. Once the object is stored, the upload is deleted
+    even if the client disconnects.
     """
     await require_going_on(call, partial(_find_upload_or_object, store, call), makes_object=True)
-    claimed_checksums(call.fields)  # Refuse a malformed checksum before all parts are read.
+    claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
 
 
 async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, str]:
-    """Make the object from the parts that `data` lists, and delete the upload.
+    """Create the object from the parts listed in `data`, and delete the upload.
 
-    Return the object's version, and the version's id.
+    Return the object's version and version id.
     """
     asked = read_parts(data)
     try:
         made, version_id = await _join_parts(store, call, asked)
     except (S3Error, PreconditionFailed):
-        # Another try may have made the object, and ended the upload since.
+        # Another attempt may already have completed the upload.
         done = await _find_made_object(store, call)
         if done is None:
             raise
@@ -133,11 +132,10 @@ async def _make_object(
     listed: list[Part],
     checksum: dict[str, str],
 ) -> WriteResult:
-    """Store the object that consists of these parts. `checksum` is the metadata with its
-    checksum."""
+    """Write the object's record from its parts. `checksum` is its checksum metadata."""
     meta = {**upload.version.meta, UPLOAD_META: upload.id, **checksum}
     meta.pop(CHECKSUM_META, None)
-    # The list of the parts becomes one more chunk of the object.
+    # The part list is stored as the object's last chunk.
     data, meta[PARTS_META] = encode_parts(listed)
     part_list = Upload(body=BufferedBody(data), in_chunks=True, is_plain=True, is_counted=True)
     await store_for_upload(store, call, list_key(upload.key, upload.id), part_list)
@@ -164,19 +162,16 @@ async def _make_object(
 
 
 def _attempt_of(upload: PendingUpload) -> Attempt:
-    """Return the id that all requests share which complete an upload without a condition.
+    """Return the idempotency key shared by all unconditional completions of an upload.
 
-    One with a condition has an id of its own, because after a 412 a later one is judged anew.
+    Conditional completions do not share one, because each must evaluate its condition again.
     """
     return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest())
 
 
 @operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
 async def abort(store: S3Store, call: S3Call) -> Answer:
-    """Delete an upload and its parts.
-
-    If the same request comes again, because its answer was lost, it succeeds again.
-    """
+    """Delete an upload and its parts. A retry of the same request succeeds again."""
     call.access.require("write", call.bucket, call.key)
     attempt = read_attempt(call.request)
     try:
@@ -190,7 +185,7 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
 
 
 def read_parts(data: bytes) -> list[_ListedPart]:
-    """Return the parts that the body of a request lists."""
+    """Parse and validate the part list of a CompleteMultipartUpload request."""
     root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _MARKS_OF_PART)
     asked = [_read_listed_part(each) for each in root.findall("Part")]
     if not asked:
@@ -219,7 +214,7 @@ async def _read_part(store: S3Store, upload: PendingUpload, number: int) -> Vers
 def _check_part(
     upload: PendingUpload, asked: _ListedPart, part: Version | None, *, is_last: bool
 ) -> Version:
-    """Return a stored part if it is the one that the client means."""
+    """Validate a stored part's ETag, checksum and size against the request, and return it."""
     stored = {} if part is None else checksums_of(part)
     is_other = any(stored.get(name, value) != value for name, value in asked.checksums.items())
     if part is None or part.etag != asked.etag or is_other:
@@ -249,7 +244,7 @@ def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
 
 
 def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:
-    """Return the algorithm and the checksum of the object, if it fits that of the request."""
+    """Combine the parts' checksums, verify the result, and return its algorithm and value."""
     algorithm, kind = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
     asked = call.header("x-amz-checksum-type")
     if asked not in (None, kind):
@@ -264,7 +259,7 @@ def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) 
 
 
 def _check_size(call: S3Call, size: int) -> None:
-    """Raise `S3Error` if the client expects the object to have another size."""
+    """Raise `S3Error` if `x-amz-mp-object-size` differs from `size`."""
     expected = call.header("x-amz-mp-object-size")
     if expected is not None and expected.strip() != str(size):
         raise invalid_request(
@@ -273,7 +268,7 @@ def _check_size(call: S3Call, size: int) -> None:
 
 
 async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
-    """Return the version that stores the upload, or else the one that the upload has made."""
+    """Return the upload's marker, or the resulting object if the upload is already complete."""
     try:
         return (await find_upload(store, call)).version
     except S3Error:
@@ -284,7 +279,7 @@ async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
 
 
 async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
-    """Return the version that the upload has made, and the version's id, or None."""
+    """Return the version and version id of the object that this upload created, or None."""
     page = await list_file_versions(
         store.coordinator,
         call.bucket,
@@ -302,9 +297,9 @@ async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str]
 
 
 def _joint_etag(etags: list[str]) -> str:
-    """Return the MD5 over the MD5s of all parts, a hyphen, and their number, as on AWS.
+    """Return the multipart ETag: the MD5 of the parts' MD5s, a hyphen, and the part count.
 
-    Return "" if one of `etags` is no MD5, as no part can have it.
+    Return "" if any of `etags` is not hexadecimal.
     """
     try:
         joined = b"".join(map(bytes.fromhex, etags))
@@ -316,7 +311,7 @@ def _joint_etag(etags: list[str]) -> str:
 async def _completion_answer(
     store: S3Store, call: S3Call, made: Version, version_id: str
 ) -> Answer:
-    """Return the answer for an object that was made from its parts."""
+    """Build the CompleteMultipartUpload response."""
     bucket = await store.coordinator.find_bucket(call.bucket)
     scheme = "https" if call.request.isSecure() else "http"
     host = (call.header("host") or "").strip()

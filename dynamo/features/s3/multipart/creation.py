@@ -1,4 +1,4 @@
-"""CreateMultipartUpload, which begins an upload."""
+"""CreateMultipartUpload."""
 
 from __future__ import annotations
 
@@ -32,10 +32,7 @@ operations = Operations()
 
 @operations.route("POST /bucket/key?uploads", "PutObject")
 async def create(store: S3Store, call: S3Call) -> Answer:
-    """Begin an upload.
-
-    If the same request comes again, because its answer was lost, the answer names the same upload.
-    """
+    """Start a multipart upload. A retry of the same request returns the same upload id."""
     meta = require_beginning(call)
     key, chosen = read_key(call), _read_choice(call)
     bucket = call.known_bucket
@@ -54,7 +51,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     unique = store.new_id() if attempt is None else attempt.write.hex()
     upload_id = make_upload_id(begun_ms, unique)
     if attempt is not None and not attempt.first:
-        # All tries of a request share the end of the id.
+        # All attempts of a request share the id's suffix.
         begun = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
         upload_id = next((each for each in begun if each.endswith(unique)), upload_id)
     written = await store.coordinator.put(
@@ -80,7 +77,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
 
 
 def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
-    """Return the algorithm and the type of the checksum that the client wants, or None."""
+    """Return the checksum algorithm and type that the client requests, or None."""
     name, kind = call.header("x-amz-checksum-algorithm"), call.header("x-amz-checksum-type")
     if name is None:
         if kind is not None:

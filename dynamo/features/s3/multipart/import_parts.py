@@ -1,6 +1,6 @@
-"""Resumable imports: restores and mirrors send a large content as the parts of a multipart upload.
+"""Resumable imports: restores and mirrors send large files as multipart uploads.
 
-The id of the upload ends in a name for the content, so an interrupted sender finds it again.
+The upload id ends with an identifier of the content, so an interrupted sender can find it again.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dynamo.kernel.model.record import Version
 from dynamo.runtime.outcomes import results_in_batches
 
 UPLOADS_MAX = 1000
-"""Uploads of one file that are searched."""
+"""Maximum number of a file's uploads to search when resuming."""
 
 
 @attrs.frozen
@@ -35,7 +35,7 @@ class ImportParts:
         return await find_upload_ids(self.coordinator, self.bucket.name, self.key, UPLOADS_MAX)
 
     async def resume(self, content_name: str, *, checks_quota: bool) -> tuple[str, list[int]]:
-        """Find or start the upload of a content. Return its id and the numbers of its parts."""
+        """Find or start the upload for `content_name`. Return its id and stored part numbers."""
         coordinator, name, key = self.coordinator, self.bucket.name, self.key
         for upload_id in await self.list_uploads():
             if upload_id.endswith(content_name):
@@ -54,9 +54,9 @@ class ImportParts:
         return [part for each in found for part in each.record.siblings()[:1]]
 
     async def join(self, target: VersionImport, parts: list[Version], part_list: bytes) -> Version:
-        """Return a draft with the content of these parts.
+        """Return a new version whose content is the concatenation of `parts`.
 
-        `part_list` describes the parts in which a client uploaded the original, if it did.
+        `part_list` is the original object's part list, or empty if it was not a multipart upload.
         """
         if part_list:
             await target.receive(

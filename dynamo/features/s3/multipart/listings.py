@@ -1,4 +1,4 @@
-"""Listings of the uploads that are not complete, and of the parts of one."""
+"""ListMultipartUploads and ListParts."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
 
 
 def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
-    """Return a function that names who began an upload and who will own its object.
+    """Return a function that renders an upload's `Initiator` and `Owner` elements.
 
-    Both are the same, because an access key with a right acts for the owner of the bucket.
+    They are identical, because an authorized access key acts for the bucket owner.
     """
     bucket = call.known_bucket
     initiator_of, owner_of = owners_in(store, bucket, "Initiator"), owners_in(store, bucket)
@@ -99,7 +99,7 @@ def _number(part: ListEntry) -> int:
 
 @operations.route("GET /bucket?uploads", "ListBucketMultipartUploads")
 async def list_uploads(store: S3Store, call: S3Call) -> Answer:
-    """List the uploads of a bucket that are not complete."""
+    """List a bucket's incomplete multipart uploads."""
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
     call.access.require("write", call.bucket, prefix)
     key = call.query.get("key-marker", "")

@@ -1,4 +1,4 @@
-"""Storing the parts of an upload."""
+"""UploadPart and UploadPartCopy."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def put_part(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number: int) -> Answer:
-    """Store a part that is a range of another object."""
+    """Copy a byte range of another object into a part."""
     key = _customer_key(store, call, upload)
     found, version = await read_source(store, call)
     from_key = check_customer_key(store, call, version, SOURCE)
@@ -96,7 +96,7 @@ async def _store(
     meta, encrypt = {}, None
     if KEY_META in upload.version.meta:
         content_key = store.encryption.content_key(upload.version, part.key)
-        # Parts share a key, so each needs a nonce of its own, also one that is sent again.
+        # Parts share a key, so every attempt to upload one needs a fresh nonce.
         nonce = os.urandom(NONCE_BYTES)
         encrypt = crypt_from(content_key, nonce)
         meta = {
@@ -109,12 +109,9 @@ async def _store(
 
 
 async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size: int) -> None:
-    """Raise `TooLarge` if the object would have too many bytes with this part.
-
-    Otherwise the client would learn that only after it has sent all parts.
-    """
+    """Raise `TooLarge` now, rather than at completion, if this part makes the object too large."""
     if number * size <= FILE_BYTES_MAX:
-        return  # The parts of an upload usually have one size and no gaps.
+        return  # Parts are usually equal in size and numbered consecutively.
     stored = await find_parts(store.coordinator, upload.bucket, upload.key, upload.id)
     others = sum(each.size for each in stored if each.key != upload.part(number))
     if others + size > FILE_BYTES_MAX:
@@ -122,16 +119,13 @@ async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size:
 
 
 def require_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> None:
-    """Raise `S3Error` if a request that needs no customer key has another one than its upload."""
+    """Raise `S3Error` if the request has an optional SSE-C key that does not match the upload's."""
     if read_customer_key(call) is not None:
         _customer_key(store, call, upload)
 
 
 def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes | None:
-    """Return the customer key for the parts of an upload, if it has one.
-
-    Raise `S3Error` if it is not the one that the upload began with.
-    """
+    """Return the request's SSE-C key, if any. Raise `S3Error` unless it matches the upload's."""
     customer_key = read_customer_key(call)
     if (customer_key is not None) != (key_kind(upload.version) == "customer"):
         raise invalid_request(
@@ -146,7 +140,7 @@ def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes 
 
 
 def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
-    """Refuse a part whose checksum has another algorithm than the client chose for the upload."""
+    """Reject a part whose checksum algorithm differs from the upload's."""
     chosen = upload.chosen_checksum
     for algorithm in claimed_checksums(call.fields):
         if chosen is not None and algorithm != chosen[0]:
@@ -156,7 +150,7 @@ def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
 
 
 def _source_range(call: S3Call, size: int) -> tuple[int, int]:
-    """Return the first byte to copy and the byte behind the last one."""
+    """Parse `x-amz-copy-source-range` into a half-open byte range."""
     asked = call.header("x-amz-copy-source-range")
     if asked is None:
         return 0, size

@@ -1,4 +1,4 @@
-"""Uploads that are not complete, as they are stored."""
+"""Finds, lists and adds to incomplete multipart uploads."""
 
 from __future__ import annotations
 
@@ -18,32 +18,33 @@ from dynamo.kernel.model.formats.upload_names import MARKERS, marker, part_key, 
 from dynamo.kernel.model.record import Version
 
 CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
-"""Metadata of an upload with the checksum that its client chose: the algorithm and the type."""
+"""Metadata key for the checksum algorithm and type chosen for an upload."""
 
 NONCE_META = HIDDEN_MARK + "nonce"
-"""Metadata of a part with the nonce that it was encrypted with."""
+"""Metadata key for a part's encryption nonce."""
 
 REPEATS_MAX = 100
-"""Versions or uploads of one object among which a repeated request looks for its own."""
+"""Maximum number of an object's versions or uploads that a retry searches for its earlier
+attempt."""
 
 _LIST_MAX = 1000
 _LAST = "\U0010ffff"
-"""The last of all characters. A marker that ends in it lies behind all names of a group."""
+"""The highest code point. Appending it to a prefix skips the keys with that prefix."""
 
 
 @attrs.frozen
 class PendingUpload:
-    """An upload that is not complete."""
+    """An incomplete multipart upload."""
 
     bucket: str
     key: str
     id: str
     version: Version
-    """The version that stores the upload itself. It has the headers of the future object."""
+    """The upload's marker, which holds the headers of the future object."""
 
     @property
     def chosen_checksum(self) -> tuple[str, ChecksumType] | None:
-        """The algorithm and the type that the client chose, or None if it chose none."""
+        """The checksum algorithm and type that the client chose, if any."""
         return read_choice(self.version.meta.get(CHECKSUM_META))
 
     @property
@@ -58,7 +59,7 @@ class PendingUpload:
 
 
 def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:
-    """Return the algorithm and the type from the value of `CHECKSUM_META`."""
+    """Parse a `CHECKSUM_META` value into the checksum algorithm and type."""
     if stored is None:
         return None
     algorithm, _, kind = stored.partition(" ")
@@ -66,7 +67,7 @@ def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:
 
 
 async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
-    """Return the upload that a request names. Raise `S3Error` if there is none."""
+    """Read the upload identified by the request's `uploadId`, or raise NoSuchUpload."""
     upload_id = call.query["uploadId"]
     if "\0" not in upload_id:
         try:
@@ -78,7 +79,7 @@ async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
 
 
 def no_such_upload() -> S3Error:
-    """Return the error for an upload that does not exist, or not any more."""
+    """Return the S3 error for an unknown, completed or aborted upload."""
     return S3Error(404, "NoSuchUpload", "There is no such upload. It was completed or aborted.")
 
 
@@ -114,10 +115,9 @@ async def store_for_upload(
 async def iter_uploads(
     store: S3Store, bucket: str, prefix: str, delimiter: str, key: str, upload_id: str
 ) -> AsyncIterator[tuple[str, ListEntry | None]]:
-    """Yield the uploads of a bucket in order, each with the key of its object.
+    """Yield a bucket's uploads in order, each with its object key.
 
-    `key` and `upload_id` name the last one of the page before. If there is a `delimiter`, keys that
-    have it behind the `prefix` are yielded as one group, with None for the upload.
+    Start after `key` and `upload_id`. With a `delimiter`, yield each common prefix once, with None.
     """
     start = marker(key, upload_id or _LAST) if key else ""
     last = ""
@@ -144,5 +144,5 @@ async def iter_uploads(
             return
         start = page.next
         if last and split_marker(start)[0].startswith(last):
-            # Leave out the rest of this group. Names with the last character may lie behind this.
+            # Skip the rest of this common prefix. Keys containing `_LAST` may still follow.
             start = max(start, f"{MARKERS}{last}{_LAST}")

@@ -1,7 +1,7 @@
-"""The right to add parts to an upload, and to complete it.
+"""Authorization of multipart requests.
 
-A bucket policy may demand headers of an upload, such as an ACL or encryption. Clients send them
-only when they begin the upload. So the upload keeps them, and the policy sees them again later.
+A bucket policy may require headers, such as an ACL or encryption, that clients send only with
+CreateMultipartUpload. They are stored with the upload and evaluated again for later requests.
 """
 
 from __future__ import annotations
@@ -18,14 +18,15 @@ from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
 from dynamo.kernel.model.record import Version
 
 HEADERS_META = HIDDEN_MARK + "upload-headers"
-"""Metadata with those headers. The object keeps it, because a client may repeat the completion."""
+"""Metadata key for the headers that policies evaluate. The object retains it for retried
+completions."""
 
 _NAMES = (b"x-amz-acl", b"x-amz-server-side-encryption", b"x-amz-storage-class", b"x-amz-tagging")
 _PREFIXES = (b"x-amz-grant-", b"x-amz-object-lock-")
 
 
 def require_beginning(call: S3Call) -> dict[str, str]:
-    """Raise `AccessDenied` unless the client may begin an upload. Return metadata for it."""
+    """Authorize CreateMultipartUpload, and return the metadata that later policy checks need."""
     show_to_policy(call.request, {MAKES_NO_OBJECT: b""})
     call.access.require("write", call.bucket, call.key)
     kept = [(n, v) for n, v in call.fields.items() if n in _NAMES or n.startswith(_PREFIXES)]
@@ -35,13 +36,13 @@ def require_beginning(call: S3Call) -> dict[str, str]:
 async def require_going_on(
     call: S3Call, find: Callable[[], Awaitable[Version]], *, makes_object: bool
 ) -> None:
-    """Raise `AccessDenied` unless the client may go on with the upload that a call names.
+    """Raise `AccessDenied` unless the client may add to or complete the request's upload.
 
-    `find` returns the version that has the upload's metadata, or raises `S3Error`.
+    `find` returns the version with the upload's metadata, or raises `S3Error`.
     """
     if _has_policy(call):
         shown = {} if makes_object else {MAKES_NO_OBJECT: b""}
-        with suppress(S3Error):  # Only a client with the right learns that there is no upload.
+        with suppress(S3Error):  # Reveal a missing upload only to authorized clients.
             text = (await find()).meta.get(HEADERS_META, "")
             for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
                 shown[name.encode("latin-1")] = value.encode("latin-1")

@@ -1,4 +1,4 @@
-"""Finds, joins and removes the parts of uploads. Lifecycle rules and mirrors do that too."""
+"""Lists, joins and deletes the parts of multipart uploads, also for lifecycle rules and imports."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit
 
 
 def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
-    """Return the content of all parts, one after another, and their list, if any, behind it."""
+    """Concatenate the parts' chunk lists, followed by the chunk of `part_list` if there is one."""
     full = [part for part in parts if part.size]
     sizes = [stop - start for part in full for _, start, stop in part.spans(0, part.size)]
     is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])

@@ -1,7 +1,6 @@
-"""The bodies of files on their way between clients and members.
+"""Streaming of file contents between clients and replicas.
 
-`contents` chooses the nodes and the cipher. `uploads` cuts a body into chunks, which
-`chunk_maker` encrypts and names, and `chunk_fan_out` sends to the replicas. `downloads` fetches
-them again. For a range of a large file, `chunk_lists` finds their names, and `parts_cache` the
-parts that were encrypted.
+`contents` selects the nodes and the cipher. `uploads` splits a body into chunks, `chunk_maker`
+encrypts and hashes them, and `chunk_fan_out` replicates them. `downloads` reads them back.
+`chunk_lists` and `parts_cache` cache the metadata that range reads need.
 """

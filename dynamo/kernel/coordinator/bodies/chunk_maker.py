@@ -1,4 +1,4 @@
-"""Turns the pieces of a body into chunks: it encrypts and names them, and computes the ETag."""
+"""Encrypts and hashes the chunks of an upload, and computes its ETag."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from dynamo.kernel.coordinator.requests import Upload
 
 
 class ChunkMaker:
-    """The chunks of one upload. Any thread may make the next one, but only one at a time."""
+    """The cipher and hash state of one upload. Any thread may use it, but only one at a time."""
 
     def __init__(self, upload: Upload) -> None:
         self._encrypt = upload.encrypt
         self._whole = blake3() if upload.describe is None else None
-        """The digest of the plain body. None if the upload has an ETag of its own."""
+        """Running hash of the plaintext. None if the caller supplies the ETag."""
         self._is_first = True
 
     def make(self, piece: bytes) -> tuple[bytes, bytes]:
-        """Return the name and the bytes of the chunk for the next piece of the body."""
+        """Return the digest and the stored bytes of the body's next chunk."""
         is_first, self._is_first = self._is_first, False
         if self._whole is not None:
             self._whole.update(piece)
@@ -27,5 +27,5 @@ class ChunkMaker:
         return blake3(chunk).digest(), chunk
 
     def etag(self) -> str:
-        """Return the usual ETag of the pieces so far, or "" if the upload has one of its own."""
+        """Return the BLAKE3 ETag of the data so far, or "" if the caller supplies the ETag."""
         return "" if self._whole is None else self._whole.hexdigest()

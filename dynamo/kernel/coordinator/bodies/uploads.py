@@ -1,10 +1,8 @@
-"""Uploads: the contents of files on their way from the client to the replicas.
+"""Streams request bodies from clients to replicas.
 
-A body of up to `INLINE_MAX` bytes is stored inside the record. A larger one is cut into chunks of
-`CHUNK_BYTES`, named by their BLAKE3 digest. Each chunk goes to all targets while the next one
-arrives (`dynamo.kernel.coordinator.bodies.chunk_fan_out`).
-
-All chunks in memory share one `MemoryBudget`.
+Up to `INLINE_MAX` bytes are stored inside the record. A larger body is split into chunks, addressed
+by BLAKE3 digest, and replicated while it arrives (`chunk_fan_out`). All buffered chunks count
+against one `MemoryBudget`.
 """
 
 from __future__ import annotations
@@ -41,38 +39,40 @@ from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.worker_threads import LARGE_BYTES, Run, run_here
 
 INLINE_MAX = 64 * 1024
-"""Bytes of the largest body that is stored inside its record."""
+"""Maximum size of a body that is stored inline in its record."""
 CHUNK_BYTES = 1024 * 1024
-"""Bytes of a chunk. The last chunk of a file may be shorter."""
+"""Chunk size. The last chunk of a file may be shorter."""
 FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
-"""Bytes of the largest file, also if it is uploaded in parts."""
+"""Maximum file size, including multipart uploads."""
 
 BUSY_BYTES = 8 * CHUNK_BYTES
 """A node counts as busy while its bodies take more memory than this, which is more than one has."""
 
 TRY_BYTES = 4
-"""Length of the random end of an upload's name."""
+"""Length of the random suffix that distinguishes the upload ids of a retried write."""
 
 
 class ChunkTargets(NamedTuple):
-    """The nodes that get the chunks of a body, and those of them that must."""
+    """The nodes that receive an upload's chunks, and the quorum that must store them."""
 
     names: Sequence[str]
     needed: JointQuorum
 
 
 class ReceivedBody(msgspec.Struct, frozen=True):
-    """The draft of a version, and the nodes that keep its chunks until it is stored."""
+    """A new version without a dot, and the nodes that pin its chunks until the record is
+    written."""
 
     draft: Version
     keepers: Sequence[str] = ()
     upload: bytes = b""
-    """The name under which they keep them (`dynamo.kernel.storage.records.chunk_pins`)."""
+    """The upload id under which the chunks are pinned
+    (`dynamo.kernel.storage.records.chunk_pins`)."""
 
 
 @attrs.frozen
 class StagedBody:
-    """A body that arrived before its key was known, in place of a `ByteSource`."""
+    """A placeholder `ByteSource` for a body that was stored locally before its key was known."""
 
     received: ReceivedBody
 
@@ -86,9 +86,9 @@ class StagedBody:
 
 @attrs.frozen(kw_only=True)
 class StoredBody:
-    """A body whose chunks are on some members already, in place of a `ByteSource`.
+    """A placeholder `ByteSource` for content whose chunks already exist in the cluster.
 
-    `dynamo.kernel.model.record.Version` explains the fields that have no text here.
+    Undocumented fields are as in `dynamo.kernel.model.record.Version`.
     """
 
     size: int
@@ -97,10 +97,10 @@ class StoredBody:
     chunks: tuple[bytes, ...]
     sizes: tuple[int, ...] = ()
     holders: tuple[str, ...]
-    """Members to fetch missing chunks from, the best first."""
+    """Members to fetch missing chunks from, in order of preference."""
 
     origin: ChunkOrigin | None = None
-    """If given, it sends the chunks, and the `holders` only keep them meanwhile."""
+    """An alternative source for the chunks. The `holders` then only pin them during the copy."""
 
     @property
     def length(self) -> int | None:
@@ -112,7 +112,7 @@ class StoredBody:
 
 @attrs.define(eq=False)
 class StreamedBody:
-    """The bytes of a stored file, read again for another file, as a `ByteSource`."""
+    """Adapts the download stream of a stored file to a `ByteSource`, for copying."""
 
     pieces: AsyncIterator[bytes]
     length: int | None
@@ -132,7 +132,7 @@ class StreamedBody:
 
 @attrs.define(eq=False)
 class BodyTransfer:
-    """The part of a node that receives file contents from its clients."""
+    """Receives request bodies and replicates their chunks."""
 
     view: ClusterView
     clock: IReactorTime
@@ -144,10 +144,10 @@ class BodyTransfer:
     """Seconds to wait for targets that store chunks."""
     budget: MemoryBudget
     in_thread: Run = run_here
-    """Runs the encryption and the hashing of a large chunk."""
+    """Runs the encryption and hashing of large chunks outside the reactor thread."""
     inline_max: int = INLINE_MAX
     chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
-    """The simulator lowers both, so that small files have many chunks."""
+    """The simulator lowers this and `inline_max`, so that small files have many chunks."""
     _silence: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -156,17 +156,15 @@ class BodyTransfer:
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write: bytes
     ) -> ReceivedBody:
-        """Read a body to its end. If it is large, store its chunks on the nodes `targets()`.
+        """Read a whole body for the write with id `write`, and store any chunks on `targets()`.
 
-        `write` is the id of the write that will name the chunks.
-
-        Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and the errors of the body.
+        Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
         """
         length = upload.body.length
         if length is not None and length > self.max_bytes:
             raise TooLarge("body", self.max_bytes)
         if length is None or length > self.inline_max:
-            targets()  # If too few of them are up, the client need not send the body.
+            targets()  # Fail before the client sends the body if too few replicas are up.
         first = await upload.body.read(self.inline_max + 1)
         if len(first) > self.inline_max or (first and upload.in_chunks):
             return await self._take_chunks(upload, first, targets(), write)
@@ -177,7 +175,7 @@ class BodyTransfer:
     async def _take_chunks(
         self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
-        """Store a large body, whose beginning is `first`, as chunks."""
+        """Split a body into chunks and replicate them. `first` holds the bytes already read."""
         spread, maker = self._fan_out(targets, write), ChunkMaker(upload)
         chunks: list[bytes] = []
         size = 0
@@ -196,7 +194,7 @@ class BodyTransfer:
                     raise
                 chunks.append(digest)
                 spread.send(digest, piece, room)
-                del piece  # The client may take long for the next one.
+                del piece  # Do not retain the chunk while waiting for the client.
                 await self._wait_for_room(spread)
                 piece = await upload.body.read(self.chunk_bytes)
             await spread.complete(self.timeout)
@@ -211,14 +209,14 @@ class BodyTransfer:
         await spread.wait_for_room(self.timeout, is_busy=self.budget.used > BUSY_BYTES)
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
-        """Return a new upload for `write` to the `targets`."""
+        """Return a chunk fan-out to `targets` with a new upload id."""
         replicas = list(map(self.view.replica, targets.names))
         return ChunkFanOut(
             write + self.rng.randbytes(TRY_BYTES), replicas, targets.needed, self.clock
         )
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
-        """Store a body on this node alone, until the end of `scope`."""
+        """Store a body on this node only, until `scope` exits."""
         here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
         received = await self.receive(upload, lambda: here, self.rng.randbytes(WRITE_BYTES))
         scope.callback(self.discard, received)
@@ -244,7 +242,7 @@ class BodyTransfer:
                     room.free()
                     raise
                 spread.send(digest, data, room)
-                del data  # The next chunk may have to wait for the memory of this one.
+                del data  # The next chunk may have to wait for this memory.
                 await self._wait_for_room(spread)
             await spread.complete(self.timeout)
         except BaseException:
@@ -261,13 +259,10 @@ class BodyTransfer:
     async def share(
         self, stored: StoredBody, upload: Upload, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
-        """Bring chunks that some members have to the `targets`.
+        """Copy existing chunks to the `targets` that lack them, and pin them for the write `write`.
 
-        `write` is the id of the write that will name the chunks. Until then the targets keep them,
-        even if the file that they come from is deleted.
-
-        A target that has them already gets no bytes. Raises `TooLarge`, `QuorumNotMet`,
-        `StorageFull`, and `MissingChunks` if nobody has a chunk any more.
+        The pins hold even if the source file is deleted. Raises `TooLarge`, `QuorumNotMet`,
+        `StorageFull`, and `MissingChunks` if no node has a chunk.
         """
         if len(stored.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
@@ -278,7 +273,7 @@ class BodyTransfer:
 
         async def fetch(digest: bytes) -> bytes:
             nonlocal is_kept
-            if not is_kept:  # Their file may be deleted before all chunks are copied.
+            if not is_kept:  # The source file may be deleted during the copy.
                 is_kept = True
                 await lease.acquire()
             return await source.fetch_whole(digest)
@@ -289,19 +284,19 @@ class BodyTransfer:
             spread.discard(stored.chunks)
             raise
         finally:
-            is_kept = True  # The write does not wait for the targets that still lack some.
+            is_kept = True  # Lagging targets must not acquire the lease after its release.
             lease.release()
         chunks = {"chunk_size": stored.chunk_size, "chunks": stored.chunks, "sizes": stored.sizes}
         draft = _draft(upload, write, stored.size, stored.etag, **chunks)
         return ReceivedBody(draft, targets.names, spread.upload)
 
     def source(self, holders: Sequence[Replica]) -> ChunkSource:
-        """Return the source of chunks that asks `holders`, in this order."""
+        """Return a chunk source that tries `holders` in order."""
         return ChunkSource(holders, self._silence, self.timeout)
 
 
 def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) -> Version:
-    """Return the write with the id `write` for a body. `stored` says where its content is."""
+    """Build the new version for an upload. `stored` holds its inline body or chunk fields."""
     meta = dict(source.meta)
     if source.describe is not None:
         described = source.describe()
