@@ -1,15 +1,14 @@
-"""A plain HTTP/1.1 server below Klein. It knows no record and no bucket.
+"""The HTTP/1.1 server underneath Klein. It knows nothing about records or buckets.
 
-A request passes through these, which `site` builds for a `port`:
+`site` assembles this request pipeline for each `port`:
 
-    optional_tls    tells TLS from plain HTTP, with the `certificates` of the node
-    tls             decrypts and encrypts, also for connections to peers
-    channel         reads the connection: `request_head`, `body_framing`, `request_body`
-    router          asks the `browser_guard` and the `gate`, and runs the handler in Klein
-    request         the handler's view of the request, and its ways to answer (`response_channel`,
-                    `chunked_response`)
-    error_handlers  turn an exception into an answer, in a format of `errors`
+    optional_tls    detects TLS or plaintext, and presents the node's `certificates`
+    tls             TLS transport, also used for outgoing peer connections
+    channel         parses the connection: `request_head`, `body_framing`, `request_body`
+    router          applies `browser_guard` and the authorization `gate`, then calls Klein
+    request         request and response API (`response_channel`, `chunked_response`)
+    error_handlers  convert exceptions to the response formats in `errors`
 
-An API declares its `routes`, each with a `route_description`. `connections`, `fair_queue` and
-`spool` keep one client from using up what all share.
+Each API declares `routes` with a `route_description`. `connections`, `fair_queue` and `spool`
+prevent one client from exhausting shared resources.
 """

@@ -1,14 +1,8 @@
-"""The end of a request's body, and a connection's deadline.
+"""Request body framing (Content-Length or chunked, RFC 9112 §7.1), and the connection timeout.
 
-`Framing` separates the bytes of a body from what follows on the connection. A body ends after its
-announced length, or with its last chunk in chunked coding (RFC 9112 §7.1).
-
-`ChunkedBody` decodes that coding. A client may send one byte in each chunk. `twisted.web` needs
-50 ms for 64 KiB of such chunks, and the node answers nobody else meanwhile. This decoder needs a
-fifth of that time. httptools is faster still, but it does not tell where a body ends and the next
-request begins, nor how large a chunk is announced, and it refuses spaces that RFC 9112 allows.
-
-`Deadline` is the only timer of a connection, because a connection waits for one thing at a time.
+`twisted.web` blocks the reactor for 50 ms to decode 64 KiB of one-byte chunks; `ChunkedBody` takes
+a fifth of that. httptools is faster still, but reports neither the offset at which a body ends nor
+the declared chunk size, and rejects whitespace that RFC 9112 allows.
 """
 
 from __future__ import annotations
@@ -22,19 +16,19 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo.errors import BadRequest, TooLarge
 
 LINE_MAX = 1024
-"""Bytes of the longest line that announces a chunk."""
+"""Maximum length of a chunk-size line, in bytes."""
 TRAILERS_MAX = 16 * 1024
 _SIZE = re.compile(rb"([0-9A-Fa-f]+)(?:[ \t]*;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 
 _SMALL = {b"%x" % size: size for size in range(1, 0x1000)}
-"""Chunk sizes by the text that announces them. A look-up is faster than to parse the number."""
+"""Lookup table for small chunk sizes; faster than parsing the hex number."""
 
 SIZE, DATA, END, TRAILERS = range(4)
-"""The part of the coding that comes next: a chunk's size, its data, its line end, or trailers."""
+"""Decoder states: expecting a chunk size, chunk data, the closing CRLF, or trailers."""
 
 
 class ChunkedBody:
-    """A decoder for a body in chunked coding. It ignores chunk extensions and trailers."""
+    """A decoder for chunked transfer encoding. Ignores chunk extensions and trailers."""
 
     def __init__(self) -> None:
         self.coming = 0
@@ -74,7 +68,7 @@ class ChunkedBody:
         return pieces, None
 
     def _go_on(self, data: bytes, pieces: list[bytes]) -> int:
-        """Decode the rest of a chunk that began earlier. Return where the next line begins."""
+        """Decode the rest of a partially received chunk. Return the offset of the next line."""
         at = 0
         if self._state == DATA:
             piece = data[: self.coming]
@@ -95,10 +89,7 @@ class ChunkedBody:
         return at
 
     def _keep(self, data: bytes, at: int) -> None:
-        """Keep the beginning of a line until the rest arrives.
-
-        Raise `BadRequest` at once if no valid line can begin like this.
-        """
+        """Buffer an incomplete chunk-size line. Raise `BadRequest` if it is already invalid."""
         self._kept = data[at : at + LINE_MAX + 1]
         if len(self._kept) >= LINE_MAX or b"\n" in self._kept:
             raise _bad()
@@ -107,7 +98,7 @@ class ChunkedBody:
             raise _bad()
 
     def _end(self, data: bytes, at: int) -> bytes | None:
-        """Skip the trailers. Return the bytes behind them, or None if they have not ended."""
+        """Skip the trailers. Return the bytes after them, or None if they are incomplete."""
         while (end := data.find(b"\r\n", at)) != at:
             stop = len(data) if end < 0 else end + 2
             if self._trailers + stop - at > TRAILERS_MAX:
@@ -121,10 +112,7 @@ class ChunkedBody:
 
 
 def _take_small(data: bytes, at: int, pieces: list[bytes]) -> int:
-    """Decode complete small chunks into `pieces`, starting at `at`. Return where they end.
-
-    This short loop is for clients that send thousands of tiny chunks.
-    """
+    """Fast path: decode small chunks from offset `at` into `pieces`. Return the new offset."""
     find, known, append = data.find, _SMALL.get, pieces.append
     while (end := find(b"\r\n", at, at + 5)) > 0:
         size = known(data[at:end])
@@ -143,29 +131,26 @@ def _bad() -> BadRequest:
 
 
 CRUMBS = 1024
-"""If more chunks than this arrive in one read, the client sends tiny chunks."""
+"""Number of chunks per read above which a client is treated as sending tiny chunks."""
 
 
 class Framing:
-    """A filter that separates a body from the other bytes of its connection.
+    """Extracts one request body of at most `limit` bytes from the connection's byte stream.
 
-    `length` is the announced length, or None for chunked coding. `limit` is the largest body in
-    bytes.
+    `length` is the Content-Length, or None for chunked encoding.
     """
 
     def __init__(self, length: int | None, limit: int) -> None:
         self.in_crumbs = False
-        """True if the body comes in tiny chunks. They take long to decode, so the connection should
-        read little at once."""
+        """Tiny chunks are slow to decode, so the connection should then use small reads."""
         self._left = length or 0
         self._limit = limit
         self._chunks = ChunkedBody() if length is None else None
 
     def receive(self, data: bytes) -> tuple[bytes, bytes | None]:
-        """Return the bytes of the body in `data`, and what follows it, or None if it has not ended.
+        """Split `data` into body bytes and the bytes after the body (None until the body ends).
 
-        Raise `BadRequest` for invalid chunks, and `TooLarge` above the limit. Do not call this
-        again after an error.
+        Raise `BadRequest` for invalid chunks and `TooLarge` above the limit. Errors are final.
         """
         if self._chunks is not None:
             return self._receive_chunks(self._chunks, data)
@@ -185,14 +170,13 @@ class Framing:
 
 
 NEVER = float("inf")
-"""The deadline while nothing has to happen."""
 
 
 class Deadline:
-    """A timer that calls `late` when its deadline passes.
+    """A connection's timeout, which calls `late` on expiry.
 
-    A connection moves its deadline with each request, so a later deadline must cost nothing. The
-    timer of the reactor is left as it is. When it goes off too early, it is set again.
+    Every request extends the deadline, so extending is lazy: the reactor's timer is left unchanged,
+    and is rescheduled if it fires early.
     """
 
     __slots__ = ("_armed_for", "_at", "_late", "_reactor", "_timer")
@@ -206,11 +190,9 @@ class Deadline:
 
     @property
     def expire_at(self) -> float:
-        """The deadline, in the reactor's seconds."""
         return self._at
 
     def expire_in(self, seconds: float) -> None:
-        """Set the deadline to `seconds` from now."""
         self._at = at = self._reactor.seconds() + seconds
         if at < self._armed_for:
             if self._timer is not None:
@@ -219,11 +201,10 @@ class Deadline:
             self._timer = self._reactor.callLater(seconds, self._tick)
 
     def clear(self) -> None:
-        """Remove the deadline."""
         self._at = NEVER
 
     def stop(self) -> None:
-        """Remove the deadline and the timer, because the connection is gone."""
+        """Clear the deadline and cancel the reactor's timer."""
         self._at = NEVER
         if self._timer is not None:
             self._timer.cancel()

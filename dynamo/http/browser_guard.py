@@ -1,20 +1,10 @@
-"""Protection against web pages that send requests to a node through a visitor's browser.
+"""Protection against CSRF, DNS rebinding and misdirected requests.
 
-A browser sends requests for any page that it shows, also to nodes that only its own machine or
-network can reach. Two attacks are possible, and each has its check:
-
-- A page of another site changes data (cross-site request forgery). Browsers name the page's site in
-  `Origin` or `Sec-Fetch-Site`, so such a write is refused.
-- A page reads data by letting its own host name resolve to the node's address (DNS rebinding).
-  A node therefore only answers to IP addresses, to `localhost` and to the configured names.
-
-Other clients do not send these headers, and use the node's configured name or address.
-
-A third check concerns all clients. The same path means different things on the API port and on the
-S3 port, and a signature covers the host with its port. So a request that was signed for one port is
-refused on the other, which is shown by the port in its Host header.
-
-A node also refuses changes from webhooks and mirrors, except on its S3 port.
+- CSRF: writes are rejected if `Origin` or `Sec-Fetch-Site` indicates another site.
+- DNS rebinding: the Host header must be an IP address, `localhost` or a configured name.
+- Cross-port replay: a path means different things on the REST and S3 ports. Signatures cover the
+  Host header, so a request whose Host header names the other port is rejected.
+- SSRF: writes from webhooks and mirrors are accepted only on the S3 port.
 """
 
 from __future__ import annotations
@@ -27,16 +17,16 @@ from dynamo.errors import BadRequest
 from dynamo.http.request_head import SAFE_METHODS, RequestHead
 
 Guard = Callable[[RequestHead], None]
-"""Check the head of a request. Raise `BadRequest` if the request must not be served."""
+"""Checks request headers, and raises `BadRequest` to reject the request."""
 
 HOSTS_MAX = 1000
-"""Valid values of the header `Host` that are remembered."""
+"""Size of the cache of validated Host headers."""
 
 FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
-"""The headers in which a browser names the page that asks."""
+"""Headers in which a browser identifies the requesting page."""
 
 DELIVERY_HEADER = b"x-dynamo-delivery"
-"""Marks a request that a node sends to an address that a user has chosen."""
+"""Identifies a webhook or mirror request, which a node sends to a user-supplied URL."""
 
 _OF_STRANGERS = FROM_PAGES | {DELIVERY_HEADER}
 _OWN_SITE = frozenset((b"same-origin", b"none"))
@@ -47,15 +37,15 @@ _ENDS_IN_NUMBER = re.compile(r"(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)")
 is a number as an address, so no host name can match."""
 
 _SENT_BY_BROWSERS = (b"origin", b"sec-fetch-site", b"sec-fetch-mode", b"accept-language")
-"""Every request of a browser has at least one of these headers. Other nodes send none of them."""
+"""Browsers always send at least one of these headers; peers send none."""
 
 
 def everybody(head: RequestHead) -> None:
-    """Let every request pass."""
+    """Accept every request."""
 
 
 def only_members(head: RequestHead) -> None:
-    """Refuse browsers and deliveries. Only other nodes use the port that this protects."""
+    """Guard the peer port: reject browsers, webhooks and mirrors."""
     _refuse_delivery(head)
     for name in _SENT_BY_BROWSERS:
         if name in head.fields:
@@ -63,13 +53,13 @@ def only_members(head: RequestHead) -> None:
 
 
 def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
-    """Return the guard for the clients' port of a node that has these host names.
+    """Return the guard for the REST port of a node with these host names.
 
-    `other_ports` are those of its S3 API, each with a colon, such as `:9001`.
+    `other_ports` lists the S3 ports, in the form `:9001`.
     """
     known = frozenset(_without_dot(name.lower()) for name in names)
 
-    @lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
+    @lru_cache(maxsize=HOSTS_MAX)
     def require_own(sent: bytes) -> None:
         host = _text(sent)
         _require_port(host, other_ports)
@@ -95,13 +85,11 @@ def guard_s3(
     other_ports: Container[str] = (),
     is_visit: Callable[[RequestHead], bool] = lambda head: False,
 ) -> Guard:
-    """Return the guard for the S3 port of a node that has these host names.
+    """Return the guard for the S3 port of a node with these host names.
 
-    `other_ports` are those of its other APIs, each with a colon, such as `:8001`.
-
-    A bucket's name may stand before the node's. The S3 API itself decides about pages of other
-    sites, because each bucket has rules for them. The visit of a web site (`is_visit`) may name the
-    site's own domain.
+    `other_ports` lists the ports of the other APIs, in the form `:8001`. Virtual-hosted-style names
+    are accepted, as are custom domains in website requests (`is_visit`). Cross-origin requests are
+    left to each bucket's CORS rules.
     """
     known = frozenset(_without_dot(name.lower()) for name in names)
 
@@ -124,26 +112,26 @@ def guard_s3(
     return check
 
 
-@lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
+@lru_cache(maxsize=HOSTS_MAX)
 def name_before(header: bytes, host_names: frozenset[str]) -> str:
-    """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
+    """Return the subdomain that precedes one of `host_names` in a Host header, or ""."""
     host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
     if host in host_names:
         return ""
     labels = host.split(".")
-    # The names of buckets may have dots, and one name of a node may end in another.
+    # Bucket names may contain dots, and one host name may be a suffix of another.
     starts = (at for at in range(1, len(labels)) if ".".join(labels[at:]) in host_names)
     return ".".join(labels[: next(starts, 0)])
 
 
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
-    """Return True if a browser sent a request with these headers for a page of another site."""
+    """Return True if the headers indicate a cross-site browser request."""
     return _asked_by_other_site(fields, fields.get(b"host", b""), frozenset())
 
 
 def _refuse_delivery(head: RequestHead) -> None:
-    """Refuse the request of a webhook or a mirror. Its sender does not know all ports of members,
-    and this port might trust it because of its address."""
+    """Reject webhook and mirror requests. Their sender cannot block every cluster port itself, and
+    this port might trust the sender's address."""
     if DELIVERY_HEADER in head.fields:
         raise BadRequest(
             "misdirected", "Webhooks and mirrors may not call this port of a node.", 421
@@ -151,7 +139,7 @@ def _refuse_delivery(head: RequestHead) -> None:
 
 
 def _text(value: bytes) -> str:
-    """Return the value of a header that has a host, for comparisons."""
+    """Normalize a Host or Origin header for comparison."""
     return value.decode("latin-1").strip().lower()
 
 
@@ -173,10 +161,10 @@ def _misdirected(host: str) -> BadRequest:
 
 
 def require_json(fields: Mapping[bytes, bytes]) -> None:
-    """Refuse a browser's request whose body is not declared as JSON.
+    """Reject a browser request whose Content-Type is not JSON.
 
-    A page may send a few other types to any site, such as `text/plain`. For JSON the browser first
-    asks the node for permission (CORS preflight), which the node never gives.
+    Pages may send types such as `text/plain` to any site. JSON requires a CORS preflight, which the
+    node never grants.
     """
     kind = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = not FROM_PAGES.isdisjoint(fields)
@@ -194,7 +182,6 @@ def is_own_host(host: str, names: frozenset[str]) -> bool:
 
 
 def _asked_by_other_site(fields: Mapping[bytes, bytes], sent: bytes, names: frozenset[str]) -> bool:
-    """Return True if a browser sent this request for a page of another site."""
     if fields.get(b"sec-fetch-site", b"none").strip().lower() not in _OWN_SITE:
         return True
     if b"origin" not in fields:

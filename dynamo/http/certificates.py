@@ -1,8 +1,4 @@
-"""The certificates that a server shows.
-
-An operator gives them as files, which are read again when they change. Without files, the node
-signs a certificate of its own, and renews it in time.
-"""
+"""TLS server certificates: loaded from files and reloaded on change, or issued by the node."""
 
 from __future__ import annotations
 
@@ -25,14 +21,13 @@ from dynamo.log import make_logger
 from dynamo.text.pem import CertificateWithKey, read_certificates, read_private_key
 
 LOOK_S = 5.0
-"""Seconds from one look at the files to the next."""
+"""Minimum interval between checks for changed certificate files."""
 
 RENEW_S = 30 * 86400.0
-"""Seconds after which a node signs a new certificate. The old one is valid for much longer."""
+"""Renewal interval for self-issued certificates; much shorter than their validity."""
 
 Loaded = tuple[SSL.Context, float, bytes]
-"""The settings for connections, the time when the certificate ends, and the authorities that the
-other side's certificate must be signed with, if it needs one."""
+"""The TLS context, the certificate's expiry time, and any CA bundle for verifying peers."""
 
 
 _WEAKNESSES = {
@@ -46,17 +41,14 @@ log = make_logger()
 
 
 class BadCertificate(DynamoError):
-    """A certificate or key that cannot be used. The text says why."""
+    """An unusable certificate or private key."""
 
     code = "bad_certificate"
 
 
 @implementer(IOpenSSLContextFactory)
 class IssuedCertificate:
-    """A certificate that the node signs itself, and renews in time.
-
-    `issue()` returns a new one. `seconds` is a monotonic clock.
-    """
+    """A self-issued certificate, renewed by calling `issue`. `seconds` is a monotonic clock."""
 
     def __init__(
         self, issue: Callable[[], CertificateWithKey], seconds: Callable[[], float]
@@ -65,24 +57,22 @@ class IssuedCertificate:
         self.renew()
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a new connection."""
         if self._seconds() - self._issued >= RENEW_S:
             self.renew()
         return self._context
 
     def renew(self) -> None:
-        """Show new connections a new certificate."""
+        """Issue a new certificate for future connections."""
         made, self._issued = self._issue(), self._seconds()
         self._context, self.expires, _ = _make_context(made.certificate, made.key)
 
 
 @implementer(IOpenSSLContextFactory)
 class FileCertificate:
-    """A certificate from PEM files.
+    """A certificate that is reloaded when its PEM files change.
 
-    `load()` reads the files, and raises `BadCertificate` if they do not work. If this happens after
-    the start, the earlier certificate stays in use, and the files are read again until they work.
-    `seconds` is a monotonic clock.
+    `load()` reads the files or raises `BadCertificate`. After a failed reload, the previous
+    certificate stays in use and the reload is retried. `seconds` is a monotonic clock.
     """
 
     def __init__(
@@ -96,19 +86,17 @@ class FileCertificate:
         self._on_new_authorities = on_new_authorities
         self._stamps = self._read_stamps()
         self._problem = ""
-        """The reason why the present files are not used, or ""."""
+        """The last reload error, or ""."""
         self._looked = seconds()
         self._context, self._expires, self._authorities = load()
 
     @property
     def expires(self) -> float:
-        """The time when the certificate ends. Asking for it also finds new files, so that they are
-        used on a node to which nobody connects."""
+        """The certificate's expiry time. Also triggers a reload, so idle nodes see new files."""
         self.getContext()
         return self._expires
 
     def getContext(self) -> SSL.Context:
-        """Return the settings for a new connection."""
         now = self._seconds()
         if now - self._looked >= LOOK_S:
             self._looked = now
@@ -116,7 +104,7 @@ class FileCertificate:
         return self._context
 
     def _look(self) -> None:
-        """Read the files again if they have changed, or did not work the last time."""
+        """Reload the files if they have changed or the last reload failed."""
         stamps = self._read_stamps()
         if stamps == self._stamps and not self._problem:
             return
@@ -138,11 +126,8 @@ class FileCertificate:
             self._on_new_authorities()
 
     def _read_stamps(self) -> list[tuple[int, int, int] | None]:
-        """Return what changes with the content of each file.
-
-        Some programs keep the time of modification when they copy a file, but not that of the last
-        change of its inode.
-        """
+        """Return each file's ctime, inode and size. Copy tools may preserve mtime, but not
+        ctime."""
         stamps: list[tuple[int, int, int] | None] = []
         for path in self._files:
             try:
@@ -154,17 +139,14 @@ class FileCertificate:
 
 
 def load_for_clients(cert: Path, key: Path) -> Loaded:
-    """Load a certificate for clients. `cert` may have further ones, up to one that clients trust.
-
-    Raise `BadCertificate` if the files do not work.
-    """
+    """Load the certificate chain and key for the client ports. Raise `BadCertificate`."""
     shown = read_pair("tls", cert, key)
     with explain_refusal("tls"):
         return _make_context(shown.certificate, shown.key)
 
 
 def read_pem_file(setting: str, path: Path, read: Callable[[bytes], str]) -> bytes:
-    """Return what `read` finds in the file of a setting, in PEM. Raise `BadCertificate`."""
+    """Parse a configured file with `read`, and return PEM. Raise `BadCertificate`."""
     try:
         with path.open("rb") as file:
             return read(file.read(FILE_BYTES_MAX)).encode()
@@ -204,7 +186,7 @@ def _read_key(data: bytes) -> str:
 
 
 def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
-    """Return the files `cert` and `key` of a section. The key's own certificate comes first."""
+    """Load a configuration section's `cert` and `key`, sorting the leaf certificate first."""
     chain = x509.load_pem_x509_certificates(read_pem_file(f"{section}.cert", cert, read_chain))
     private = read_pem_file(f"{section}.key", key, _read_key)
     public = load_pem_private_key(private, None).public_key()
@@ -225,7 +207,7 @@ def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
 
 @contextmanager
 def explain_refusal(section: str) -> Iterator[None]:
-    """Raise `BadCertificate` if OpenSSL refuses the certificate and the key of a section."""
+    """Convert OpenSSL's rejection of a certificate or key to `BadCertificate`."""
     try:
         yield
     except (SSL.Error, TypeError, ValueError) as error:
@@ -238,12 +220,9 @@ def explain_refusal(section: str) -> Iterator[None]:
 
 
 def _make_context(certificates: bytes, key: bytes) -> Loaded:
-    """Return the settings for clients' connections. Both arguments are PEM.
-
-    Raise `ValueError` if there is no certificate.
-    """
+    """Build the TLS context for client ports from PEM. Raise `ValueError` without a certificate."""
     own, *chain = x509.load_pem_x509_certificates(certificates)
-    # Twisted passes these on to pyOpenSSL, which also takes them, but Twisted does not say so.
+    # pyOpenSSL accepts `cryptography` objects, although Twisted's annotations do not.
     given: Any = {
         "privateKey": load_pem_private_key(key, None),
         "certificate": own,
@@ -256,5 +235,5 @@ def _make_context(certificates: bytes, key: bytes) -> Loaded:
 
 
 def _choose_protocol(connection: SSL.Connection, offered: list[bytes]) -> bytes:
-    """Return a version of HTTP that the client offers (RFC 7301), or let the handshake fail."""
+    """Select an HTTP version by ALPN (RFC 7301). The handshake fails if none matches."""
     return next((name for name in (b"http/1.1", b"http/1.0") if name in offered), b"")

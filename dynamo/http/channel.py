@@ -1,25 +1,22 @@
-"""A client connection.
+"""The server side of an HTTP connection.
 
-`twisted.web.http.HTTPChannel` collects every body before a handler sees the request, whatever its
-size. This class stands in its place. It sends responses as `dynamo.http.response_channel`
-does, and receives requests like this:
+Replaces `twisted.web.http.HTTPChannel`, which buffers every body before calling the handler. This
+module receives requests; `dynamo.http.response_channel` sends responses.
 
-- A body of up to `COLLECT_MAX` bytes is collected first. A larger or chunked one is streamed to the
-  handler (`dynamo.http.request_body`). While the handler does not read, the client is paused.
-- If the response is ready before the whole body has arrived, it is sent at once. The rest of the
-  body is read and discarded, up to a limit. A connection closed with unread data would be reset,
-  and the client could lose the response.
-- Whenever this node waits for the client, a deadline runs.
-- Requests that a client sends without waiting for responses (pipelining, RFC 9112 §9.3.2) wait in a
-  buffer. One turn of the reactor starts at most one, and none while the client does not read.
-- All bytes that the connection holds count in the memory budget of its port
-  (`dynamo.runtime.memory_budget`).
+- Bodies up to `COLLECT_MAX` bytes are buffered. Larger or chunked ones are streamed with
+  backpressure (`dynamo.http.request_body`).
+- After an early response, the rest of the body is drained, up to a limit. Closing with unread data
+  would reset the connection, and the client could lose the response.
+- Every wait for the client has a timeout.
+- Pipelined requests (RFC 9112 §9.3.2) are buffered. At most one starts per reactor iteration, and
+  none while the client is not reading.
+- All buffered bytes are charged to the port's memory budget (`dynamo.runtime.memory_budget`).
 
-A connection passes through these states:
+Connection states:
 
-    HEAD --head--> BODY --last byte--> WAIT --answered--> HEAD
-                     |                                     |
-                     '---- answered early, or refused -----'--> DRAIN --> CLOSED
+    HEAD --headers--> BODY --last byte--> WAIT --response--> HEAD
+                       |                                      |
+                       '------ early response, or error ------'--> DRAIN --> CLOSED
 """
 
 from __future__ import annotations
@@ -45,33 +42,32 @@ from dynamo.runtime import stalls
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 COLLECT_MAX = 64 * 1024
-"""Bytes of the largest body that is collected before the handler runs."""
+"""Maximum size of a body that is buffered before the handler runs."""
 
 COUNTED_MIN = 4 * 1024
-"""A body up to this size is not counted in the budget if it arrives together with its head."""
+"""Bodies up to this size are not charged to the memory budget if they arrive with the headers."""
 
 STREAM_BYTES = 2 * UNREAD_MAX
-"""Bytes counted for each streamed body. It can hold as many without taking room in the budget."""
+"""Fixed memory charge per streamed body. Buffering more requires a lease from the budget."""
 
 COSTLY_S = 0.003
-"""If decoding a client's bytes takes longer than this, other clients have their turn first."""
+"""A connection yields to others after a read that took longer than this to process."""
 
 PROGRESS_BYTES = 1024
 """A client must send this many bytes of a body to count as making progress."""
 
 PIPELINED_MAX = 16 * 1024
-"""If more bytes than this wait behind the current request, the client is paused."""
+"""Reading pauses when more than this many bytes of pipelined requests are buffered."""
 
 HEAD, BODY, WAIT, DRAIN, CLOSED = range(5)
-"""The states of a connection, which the module's docstring shows."""
 
 
 Audit = Callable[[Request], None]
-"""A callback for each request that was answered, or whose client has left it to its handler."""
+"""Called for each request that completed, or whose client disconnected while the handler ran."""
 
 
 def report_request(request: Request, audit: Audit | None) -> None:
-    """Count an answered request in the metrics, and record it in the audit log."""
+    """Record a completed request in the metrics and the audit log."""
     site = request.site
     if site.observe is not None:
         method, seconds = request.method.decode(), site.reactor.seconds() - request.started
@@ -82,10 +78,7 @@ def report_request(request: Request, audit: Audit | None) -> None:
 
 @implementer(IHalfCloseableProtocol)
 class Channel(ResponseChannel):
-    """The server's side of one TCP connection to a client or another node.
-
-    It calls `serve` with each request when the handler can begin.
-    """
+    """An incoming connection from a client or peer. Calls `serve` for each request."""
 
     def __init__(self, port: Port, serve: Callable[[Request], None], audit: Audit | None) -> None:
         super().__init__(port)
@@ -93,24 +86,22 @@ class Channel(ResponseChannel):
         self._state = HEAD
         self._deadline = Deadline(port.reactor, self._act_on_deadline)
         self._buffer = b""
-        """Bytes that belong to no request yet."""
+        """Received bytes that have not been parsed yet."""
         self._partial: heads.Partial | None = None
-        """A head that has arrived in part."""
         self._is_next_request_due = False
         self._end_of_input = False
         self._sender_paused = False
         self._reading = True
         self._awaits_turn = False
-        """True if this client waits for its turn, because its last bytes took long to decode."""
+        """True while reading is paused to yield to other connections."""
         self.counted = 0
-        """Bytes of this connection that are counted in the port's memory budget."""
+        """Bytes charged to the port's memory budget."""
         self._body_bytes = 0
         self._waiting_since = self._progressed_at = 0.0
-        """Times when this node began to wait for the client, and when the client made progress."""
         self._request: Request | None = None
         self._last_route = ""
         self._collected: list[bytes] | None = None
-        """The pieces of a small body until it is complete, None if the body is streamed."""
+        """The buffered parts of a small body; None if the body is streamed."""
         self._framing: Framing | None = None
         self._awaits_continue = False
         """True if the client waits for "100 Continue" before it sends the body."""
@@ -118,11 +109,11 @@ class Channel(ResponseChannel):
         """True if the connection is to be closed after the next response."""
         self._drained = 0
         self._unnoted_bytes = 0
-        """Bytes of the body since the client last counted as making progress."""
+        """Body bytes received since `_progressed_at` was updated."""
         self.key_id = ""
-        """The access key that the client has proved, for `Connections`."""
+        """The authenticated access key, for per-key connection limits."""
         self.is_reported = False
-        """True if another process has served the current request, and has reported it."""
+        """True if the request was forwarded to another process, which counts and audits it."""
 
     # Events from the transport.
 
@@ -140,7 +131,7 @@ class Channel(ResponseChannel):
             if not self.blocked:
                 self._take_head()
         elif state is HEAD or state is WAIT:
-            # Earlier requests come first, each in its own turn of the reactor.
+            # Pipelined requests are served in order, one per reactor iteration.
             self._wait_in_line(data)
         elif state is BODY:
             self._body_data(data)
@@ -154,7 +145,7 @@ class Channel(ResponseChannel):
                 self._let_others_go_first()
 
     def readConnectionLost(self) -> None:
-        """Handle the end of the client's data. The client may still read the response."""
+        """Handle a half-close by the client, which may still read the response."""
         self._end_of_input = True
         if self._state is HEAD and not self._is_next_request_due:
             self._next_request()
@@ -164,7 +155,7 @@ class Channel(ResponseChannel):
             self._close()
 
     def writeConnectionLost(self) -> None:
-        """Do nothing, because `_begin_drain` itself has closed this side."""
+        """Ignore the half-close initiated by `_begin_drain`."""
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._state = CLOSED
@@ -178,7 +169,7 @@ class Channel(ResponseChannel):
         self.site.connections.remove(self)
 
     def blocked_changed(self) -> None:
-        """Act on a client that has stopped reading its responses, or has begun to read again."""
+        """Update timeouts and flow control when the client stops or resumes reading."""
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         self._count()
         if self._state is HEAD:
@@ -194,16 +185,13 @@ class Channel(ResponseChannel):
     # Methods for `Request`.
 
     def stays_open(self) -> bool:
-        """Return True if another request may follow on this connection.
-
-        If the response begins before the body is complete, the connection closes after it.
-        """
+        """Return True for keep-alive. Responding before the body is complete disables it."""
         if self._state is BODY:
             self.persistent = False
         return self.persistent
 
     def requestDone(self, request: Any) -> None:
-        """Report a complete response. Then go on with the next request, or close."""
+        """Record the completed request, then start the next one or close the connection."""
         if self.is_reported:
             self.is_reported = False
         else:
@@ -233,23 +221,20 @@ class Channel(ResponseChannel):
 
     @property
     def is_busy(self) -> bool:
-        """Return True while a request is being handled."""
         return self._request is not None
 
     def close_when_done(self) -> None:
-        """Close after the response to the current request, or at once if there is no request."""
+        """Close after the current response, or immediately if idle."""
         self.persistent = False
         self._is_last = True
         if self._state is HEAD and not self._buffer and self._partial is None:
             self._close()
 
     def abort(self) -> None:
-        """Break off the connection without sending the rest."""
         self._state = CLOSED
         super().abort()
 
     def loseConnection(self) -> None:
-        """Close the connection after everything that was written has been sent."""
         self._close()
 
     # Methods for the body (`dynamo.http.request_body.Sender`).
@@ -274,13 +259,13 @@ class Channel(ResponseChannel):
 
     def expect(self, size: int) -> None:
         crumbs = self._framing is not None and self._framing.in_crumbs
-        # Framing and TLS add bytes of their own.
+        # Allow for chunk framing and TLS overhead.
         self.read_at_once(self.read_bytes if crumbs else max(self.read_bytes, size + READ_BYTES))
 
-    # Heads.
+    # Request headers.
 
     def _next_request_soon(self) -> None:
-        """Look for the next request in a later turn, so that other clients have theirs first."""
+        """Schedule the next pipelined request on the fair queue."""
         if not self._is_next_request_due:
             self._is_next_request_due = True
             self.site.turns.run_later(self._next_request_now)
@@ -302,14 +287,14 @@ class Channel(ResponseChannel):
                 self._close()
 
     def _wait_in_line(self, data: bytes) -> None:
-        """Keep bytes that arrive while an earlier request is being handled."""
+        """Buffer pipelined data while an earlier request is in progress."""
         self._buffer += data
         self._count()
         if len(self._buffer) > PIPELINED_MAX:
             self._sync_reading()
 
     def _take_head(self) -> None:
-        """Start the request at the beginning of the buffer if its head is complete."""
+        """Start the first buffered request if its headers are complete."""
         buffer = self._buffer
         if buffer[:2] == b"\r\n":
             # Some clients send an extra empty line after a body (RFC 9112 §2.2).
@@ -319,8 +304,7 @@ class Channel(ResponseChannel):
             self._buffer = b""
             if buffer:
                 self._partial = heads.Partial()
-                # The deadline is for the whole head. It does not move when more bytes arrive, so
-                # that a client cannot hold a connection by sending byte after byte (Slowloris).
+                # One fixed deadline covers all headers, which defeats Slowloris attacks.
                 self._waiting_since = self._progressed_at = self.site.reactor.seconds()
                 self._deadline.expire_in(self.site.silence)
                 self._more_of_head(self._partial, buffer)
@@ -349,10 +333,9 @@ class Channel(ResponseChannel):
         self._count()
 
     def _refuse_bytes(self, error: DynamoError, block: bytes = b"") -> None:
-        """Send an error for bytes that are not a valid request, and close the connection.
+        """Respond to a malformed request and close the connection.
 
-        `block` has the head as far as it arrived. If its path begins with `/v1`, the error has the
-        format of that API.
+        `block` holds the bytes received so far; the path in it selects the error format.
         """
         answer = self.site.describe_error(error, heads.target(block))
         self.send(self.site.response_bytes(answer, b"Connection: close\r\n"))
@@ -363,7 +346,7 @@ class Channel(ResponseChannel):
     # Bodies.
 
     def _begin(self, head: RequestHead) -> None:
-        """Start a request whose head is complete. Run its handler now or when the body is here."""
+        """Start a request. The handler runs immediately, or once a small body is buffered."""
         request = self._request = Request(self, head)
         if request.started - self.silent_at >= FRESH_S:
             self.acknowledge_old_request()
@@ -373,8 +356,8 @@ class Channel(ResponseChannel):
         if length is not None and len(buffer) >= length and (length == 0 or not streamed):
             self._state = WAIT
             if head.expects_continue:
-                # There is no body to ask for. But if botocore gets the response in place of this,
-                # it takes that for the response to its next request too, and hangs.
+                # The body is empty, but without "100 Continue" botocore reuses this response for
+                # its next request, and hangs.
                 self.send(CONTINUE)
             request.body = BufferedBody(buffer[:length])
             self._buffer = buffer[length:]
@@ -399,7 +382,7 @@ class Channel(ResponseChannel):
         else:
             self._collected = []
             self.read_at_once(COLLECT_MAX)
-        # Take the bytes that came with the head before the handler runs. They may be all.
+        # Feed the already received bytes first: they may be the whole body.
         if self._state is BODY:
             self._body_data(buffer)
         elif self._state is DRAIN and buffer:
@@ -457,7 +440,7 @@ class Channel(ResponseChannel):
         elif isinstance(request.body, StreamingBody):
             request.body.fail(error)
 
-    # The memory and the time that the client takes.
+    # Memory accounting and flow control.
 
     def _count(self) -> None:
         """Report to the memory budget how many bytes this connection holds."""
@@ -475,7 +458,7 @@ class Channel(ResponseChannel):
         self._count()
 
     def _sync_reading(self) -> None:
-        """Pause or resume reading from the client, depending on whether its bytes are wanted."""
+        """Pause or resume reading from the socket according to the connection's state."""
         if self._end_of_input or self._state is CLOSED:
             return
         state = self._state
@@ -495,7 +478,7 @@ class Channel(ResponseChannel):
             transport.pauseProducing()
 
     def _let_others_go_first(self) -> None:
-        """Stop reading from this client until clients that cost less time have had their turn."""
+        """Pause reading until the fair queue reschedules this connection."""
         if not self._awaits_turn:
             self._awaits_turn = True
             self._sync_reading()
@@ -505,24 +488,24 @@ class Channel(ResponseChannel):
         self._awaits_turn = False
         self._sync_reading()
 
-    # Methods for `dynamo.http.connections`, for when memory or connections run short.
+    # Load shedding, called by `dynamo.http.connections`.
 
     def idle_since(self) -> float | None:
-        """Return the time since which the connection is unused, or None if it is in use.
+        """Return when the connection became idle, or None if it is in use.
 
-        If it would be closed sooner than an idle one, the time is earlier by as much.
+        Derived from the deadline, so connections with a shorter timeout appear older.
         """
         if self._state in (DRAIN, CLOSED):
-            # The client has got its response, unless that was sent just now.
+            # Allow the client a moment to read the response.
             unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
         else:
             unused = self._state is HEAD and not self._buffer and self._partial is None
         return self._deadline.expire_at - self.site.idle if unused and not self.blocked else None
 
     def stalled_since(self, slow: bool) -> float | None:
-        """Return since when the client has made no progress, or None if nothing is expected of it.
+        """Return the time of the client's last progress, or None if not waiting for the client.
 
-        If `slow`, ignore progress, and return since when this node has waited for the client.
+        If `slow`, return when the wait began, regardless of progress.
         """
         if self._state is BODY and self._request is not None:
             body = self._request.body
@@ -534,7 +517,7 @@ class Channel(ResponseChannel):
         return self._waiting_since if slow else self._progressed_at
 
     def give_up(self) -> None:
-        """Give up on a client that stalls. If it is sending a request, answer `Overloaded`."""
+        """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""
         if self._state is BODY:
             self._break_body(Overloaded("memory for bodies"))
         elif self._partial is not None:
@@ -542,10 +525,10 @@ class Channel(ResponseChannel):
         else:
             self.abort()
 
-    # The end of the connection.
+    # Closing.
 
     def _begin_drain(self) -> None:
-        """Discard what the client still sends, because the response has already been sent."""
+        """Start discarding input after the final response has been sent."""
         self._state = DRAIN
         self.persistent = False
         self._drained = 0
@@ -583,7 +566,7 @@ class Channel(ResponseChannel):
         transport.loseConnection()
 
     def _act_on_deadline(self) -> None:
-        """Act on a deadline that has passed. What is late depends on the state."""
+        """Handle a timeout according to the connection's state."""
         silence = BadRequest(
             "request_timeout", "The rest of the request did not come in time.", 408
         )

@@ -1,7 +1,7 @@
-"""A response whose length is not known when it begins (RFC 9112 §7.1).
+"""Streaming responses of unknown length, with chunked encoding (RFC 9112 §7.1).
 
-Only `end` sends the last chunk. So a client knows a whole body from one that was broken off. HTTP
-1.0 has no chunks: there the connection is closed after a whole body, and reset after a part.
+Only `end` sends the final chunk, so clients can detect truncation. With HTTP/1.0, the connection is
+closed after a complete body and reset after a truncated one.
 """
 
 from __future__ import annotations
@@ -11,29 +11,29 @@ import attrs
 from dynamo.http.request import Request
 
 CHUNK_BYTES_MIN = 64 * 1024
-"""Smaller pieces are collected. Until the first chunk is sent, an error still gets its status."""
+"""Smaller writes are buffered. An error before the first chunk can still set the HTTP status."""
 
 
 @attrs.define(eq=False)
 class ChunkedResponse:
-    """A response with status 200 and these headers."""
+    """A streamed response with status 200."""
 
     request: Request
     headers: list[tuple[bytes, bytes]]
     size: int = 0
-    """The bytes of the body so far."""
+    """Body bytes written so far."""
 
     _unsent: bytearray = attrs.field(factory=bytearray)
 
     async def write(self, piece: bytes) -> None:
-        """Add to the body, and wait while the client does not read."""
+        """Append to the body, with backpressure."""
         self.size += len(piece)
         self._unsent += piece
         if len(self._unsent) >= CHUNK_BYTES_MIN:
             await self._send_chunk()
 
     async def end(self) -> None:
-        """Send the rest, and tell the client that the body is whole."""
+        """Flush the buffer and send the terminating chunk."""
         if self._unsent:
             await self._send_chunk()
         await self._send_chunk()

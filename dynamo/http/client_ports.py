@@ -1,4 +1,4 @@
-"""The ports for clients, which open together, and close together when the server stops."""
+"""Opens, drains and closes all client-facing ports together."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Endpoint = tuple[str, int]
 
 @attrs.define(eq=False)
 class ClientPorts:
-    """The ports of `sites`. `factory_of` returns what serves the connections to a site."""
+    """The listening ports for `sites`. `factory_of` returns a site's protocol factory."""
 
     reactor: Any
     sites: Sequence[tuple[Endpoint, Site]]
@@ -27,31 +27,29 @@ class ClientPorts:
 
     @property
     def is_open(self) -> bool:
-        """True if new clients can connect."""
         return bool(self._ports)
 
     def open(self, listen: Callable[[Any, Endpoint, Any, int], Any] = listen_alone) -> None:
-        """Take new clients. Raise `CannotListenError` if a port is in use."""
+        """Start listening. Raise `CannotListenError` if a port is in use."""
         for address, site in self.sites:
             self._ports.append(listen(self.reactor, address, self.factory_of(site), BACKLOG))
 
     def close(self) -> Deferred[Any]:
-        """Take no new clients. The open connections stay."""
+        """Stop listening, but leave existing connections open."""
         ports, self._ports = self._ports, []
         return gatherResults([maybeDeferred(port.stopListening) for port in ports])
 
     async def drain(self, seconds: float) -> None:
-        """Serve for so many seconds, but end each connection with its next response.
+        """Keep serving for `seconds`, with `Connection: close` on every response.
 
-        A client then knows of the end. If an idle connection were closed, the client's next request
-        could be on its way already.
+        Closing idle connections instead would race with the client's next request.
         """
         for _, site in self.sites:
             site.closing = True
         await deferLater(self.reactor, seconds)
 
     async def finish(self, seconds: float) -> None:
-        """Close the ports, and end all connections. Their requests have so many seconds."""
+        """Close the ports and all connections, allowing in-flight requests `seconds` to finish."""
         await self.close()
         finishing = [finish_site(site, seconds, self.reactor) for _, site in self.sites]
         await gatherResults([Deferred.fromCoroutine(each) for each in finishing])

@@ -1,10 +1,9 @@
-"""The connections of one port, and the choice of which to close if there are too many.
+"""Connection limits and load shedding.
 
-- If there are too many connections, those that have been idle longest are closed first.
-- If no connection is idle, or memory is short, clients that stall in the middle of a request are
-  broken off. The one that has stalled longest is the first. A client that only waits for a busy
-  reactor does not stall.
-- If nothing can be closed, the new client is a *guest*. It may ask for the node's health, and gets
+- Above the limit, the longest-idle connections are closed first.
+- If none is idle, or memory is low, clients stalled in mid-request are disconnected, longest stall
+  first. Waiting for a busy reactor does not count as a stall.
+- If nothing can be closed, the new connection is a *guest*: it may call health endpoints, and gets
   503 for everything else.
 """
 
@@ -23,68 +22,68 @@ from dynamo.runtime.byte_source import LARGE_READ
 
 CONNECTIONS = 10_000
 GUESTS_MAX = 64
-"""Guests beyond the limit of connections. If there are more, new connections are closed at once."""
+"""Connections accepted above the limit, for health checks only. Any more are aborted."""
 
 AT_ONCE = 16
-"""Clients that are broken off in one turn of the reactor, at most, because each takes some time."""
+"""Maximum number of clients disconnected per reactor iteration."""
 
 IDLE_PART = 64
-"""A search closes 1/64 of the allowed connections, so that not every new client costs a search."""
+"""Each scan closes idle connections up to 1/64 of the limit, to amortize its cost."""
 
 STALLED_S = 0.25
-"""A client may be broken off if it has made no progress for this long and others need its room."""
+"""Time without progress after which a client may be disconnected under load."""
 
 SLOW_S = 1.0
-"""If others have waited long for memory, a client that does make progress may also be broken off,
-provided that this node has waited for it this long."""
+"""Under sustained memory pressure, a client that has kept the server waiting this long may be
+disconnected even if it is making progress."""
 
 LOOK_S = 0.1
-"""Seconds until all connections may be searched again, unless a search has closed idle ones."""
+"""Minimum interval between scans of all connections, unless the last scan closed idle ones."""
 
 
 class Connection(Protocol):
-    """A client's connection, as far as `Connections` needs to know it."""
+    """The interface that `Connections` requires of a client connection."""
 
     key_id: str
-    """The access key that the client has proved, or ""."""
+    """The authenticated access key, or ""."""
 
     @property
     def counted(self) -> int:
-        """Bytes of this connection that are counted in the port's memory budget."""
+        """Bytes charged to the port's memory budget."""
 
     @property
     def is_busy(self) -> bool:
         """True while a request is being handled."""
 
     def idle_since(self) -> float | None:
-        """Return the time since which the connection is unused, or None if it is in use."""
+        """Return when the connection became idle, or None if it is in use."""
 
     def stalled_since(self, slow: bool) -> float | None:
-        """Return since when the client has made no progress, or None if nothing is expected."""
+        """Return the time of the client's last progress, or None if not waiting for the client."""
 
     def is_client_ahead(self) -> bool:
-        """Return True if the client only seems to stall, because this node is behind."""
+        """Return True if an apparent stall is caused by the server, not by the client."""
 
     def give_up(self) -> None:
-        """Give up on a client that stalls."""
+        """Disconnect a stalled client."""
 
     def close_now(self) -> None:
-        """Close an unused connection in this turn of the reactor."""
+        """Close an idle connection synchronously."""
 
     def close_when_done(self) -> None:
-        """Close after the response to the current request, or at once if there is none."""
+        """Close after the current response, or immediately if idle."""
 
     def abort(self) -> None:
-        """Break off the connection."""
+        """Reset the connection, discarding unsent data."""
 
 
 class Connections:
-    """The open connections of some ports, at most `limit` besides guests."""
+    """The open connections of one or more ports, with a shared `limit`."""
 
     def __init__(self, clock: IReactorTime, limit: int = CONNECTIONS) -> None:
         self.limit = limit
         self.open: dict[Connection, None] = {}
-        """The open connections in the order in which they were made."""
+        """Open connections, oldest first."""
         self.closed_idle = 0
         self.broken_off = 0
         self.turned_away = 0
@@ -92,15 +91,15 @@ class Connections:
         self._look_at = 0.0
         self._emptied: list[Deferred[None]] = []
         self._stalled: deque[Connection] = deque()
-        """Stalled clients that the last search found, to be broken off in this order."""
+        """Stalled clients found by the last scan, in eviction order."""
         self._search_at = {False: 0.0, True: 0.0}
         self._of_keys: dict[str, dict[Connection, None]] = {}
-        """The connections whose clients have proved an access key, by the key's id."""
+        """Authenticated connections by access key id."""
 
     def add(self, channel: Connection) -> bool:
-        """Add a new connection. If there are too many, close others, which are idle or stalled.
+        """Register a connection, evicting idle or stalled ones if over the limit.
 
-        Return False if none could be closed, so that the new client is only a guest.
+        Return False if none could be evicted; the new connection then serves only health checks.
         """
         self.open[channel] = None
         if len(self.open) <= self.limit:
@@ -116,11 +115,9 @@ class Connections:
         return False
 
     def add_silent(self, channel: Connection) -> None:
-        """Add a new connection on which nothing has arrived yet. If there are too many, close idle
-        ones.
+        """Register a connection that has sent nothing yet, evicting only idle connections.
 
-        Nobody is broken off for it. That is left to `add`, which is called for the same client as
-        soon as it sends something.
+        `add` is called for the same client when its first byte arrives.
         """
         self.open[channel] = None
         if len(self.open) <= self.limit:
@@ -132,7 +129,6 @@ class Connections:
             channel.abort()
 
     def remove(self, channel: Connection) -> None:
-        """Forget a connection that is closed."""
         self.open.pop(channel, None)
         self.assign(channel, "")
         if not self.open and self._emptied:
@@ -150,7 +146,7 @@ class Connections:
         return emptied
 
     def assign(self, channel: Connection, key_id: str) -> None:
-        """Count a connection for the access key that its client has proved, "" for none."""
+        """Attribute a connection to an authenticated access key, or to none if `key_id` is ""."""
         if channel.key_id == key_id:
             return
         before = self._of_keys.get(channel.key_id, {})
@@ -162,14 +158,11 @@ class Connections:
             self._of_keys.setdefault(key_id, {})[channel] = None
 
     def of_key(self, key_id: str) -> Collection[Connection]:
-        """Return the connections that count for an access key."""
         return self._of_keys.get(key_id, {})
 
     def make_room_for(self, key_id: str, most: int) -> bool:
-        """Close an idle connection of an access key if it has more than `most`.
-
-        Return False if none of them is idle.
-        """
+        """Close one idle connection if an access key has over `most`. Return False if none is
+        idle."""
         held = self.of_key(key_id)
         if len(held) <= most:
             return True
@@ -182,10 +175,8 @@ class Connections:
         return True
 
     def relieve(self, size: int, harsh: bool) -> None:
-        """Free `size` bytes of memory, if possible, by breaking off stalled clients.
-
-        If there are none and `harsh` is set, break off slow clients.
-        """
+        """Try to free `size` bytes by disconnecting stalled clients, or else slow ones if
+        `harsh`."""
         now = self._clock.seconds()
         if not self._break_off(size, now) and harsh:
             self._break_off(size, now, slow=True)
@@ -205,10 +196,9 @@ class Connections:
         return bool(found)
 
     def _break_off(self, size: int, now: float, slow: bool = False) -> bool:
-        """Break off the clients that have stalled longest, until `size` bytes are free.
+        """Disconnect up to `AT_ONCE` clients, longest stall first, to free `size` bytes.
 
-        Stop at `AT_ONCE` clients. If `slow`, include clients that make progress. Return False if no
-        client was broken off.
+        If `slow`, include clients that are making progress. Return True if any was disconnected.
         """
         latest = now - (SLOW_S if slow else STALLED_S)
         if not self._stalled and now >= self._search_at[slow]:

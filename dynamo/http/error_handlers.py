@@ -1,7 +1,6 @@
-"""The error handlers that all APIs share. They come after those of the route's own app.
+"""Error handlers shared by all APIs, tried in order after those of the route's own Klein app.
 
-As in any Klein app they are tried in their order, and an error that one raises goes to the next.
-`dynamo.http.errors` has the formats of the forms and of `/v1`.
+An error raised by one handler passes to the next. Formats are in `dynamo.http.errors`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ log = make_logger()
 
 @app.handle_errors(exceptions.MethodNotAllowed)
 def wrong_method(request: Request, failure: Failure) -> NoReturn:
-    """Name the methods that the path has."""
+    """Respond with 405 and the allowed methods."""
     assert isinstance(failure.value, exceptions.MethodNotAllowed)
     allowed = tuple(sorted(failure.value.valid_methods or ()))
     raise MethodNotAllowed(request.method.decode("ascii"), allowed)
@@ -30,7 +29,7 @@ def wrong_method(request: Request, failure: Failure) -> NoReturn:
 
 @app.handle_errors(exceptions.HTTPException)
 def no_such_route(request: Request, failure: Failure) -> NoReturn:
-    """Say that no route matches the path. An S3 client has come to the wrong port."""
+    """Respond with 404, with advice for S3 clients that use the wrong port."""
     if request.is_signed_for_s3:
         raise NotForS3
     raise NoSuchRoute("Nothing is served under this path.")
@@ -38,14 +37,14 @@ def no_such_route(request: Request, failure: Failure) -> NoReturn:
 
 @app.handle_errors
 def describe(request: Request, failure: Failure) -> Answer:
-    """Answer with the status of the error, in the format of the request's API."""
+    """Convert an error to a response in the format of the request's API."""
     log_if_unexpected(request, failure)
     answer: Answer = request.site.describe_error(failure.value, request.path)
     return answer
 
 
 def log_if_unexpected(request: Request, failure: Failure) -> None:
-    """Log an error that is a bug in this program, with its traceback."""
+    """Log the traceback of an exception that has no HTTP status, since it indicates a bug."""
     assert failure.value is not None
     if status_of(failure.value) is None:
         log.failure(

@@ -1,12 +1,11 @@
-"""Answers, and the formats in which clients get errors.
+"""HTTP responses and error formats.
 
-- Paths under `/v1` answer with a problem document, `application/problem+json` (RFC 9457).
-- All other paths answer with `{"status": "Failure", "error": CODE, "detail": "one sentence"}`.
-- A port may have a format of its own (`Port.describe_error`), as that of S3 has.
+- Under `/v1`: `application/problem+json` (RFC 9457).
+- Elsewhere: `{"status": "Failure", "error": CODE, "detail": "one sentence"}`.
+- A port can override the format with `Port.describe_error`, as the S3 port does.
 
-The code and the status are those of the error's class (`dynamo.errors`). An exception without a
-status is a bug in this program. It is logged with its traceback, and the client gets status 500
-with the code `internal`.
+The error's class defines the code and status (`dynamo.errors`). An exception without a status is a
+bug: it is logged with its traceback and returned as 500 `internal`.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ PROBLEM_TYPE = "urn:dynamo:problem:"
 UNEXPECTED = "This node had an unexpected error. Its log has the details."
 
 RETRY_AFTER = (b"Retry-After", b"1")
-"""The header of every answer with status 503. It has the seconds until the next try."""
+"""Sent with every 503 response."""
 
 
 class NoSuchRoute(CallersFault):
-    """A path that no API of this port has."""
+    """No route on this port matches the path."""
 
     code = "no_such_route"
     http_status = 404
 
 
 class NotForS3(NoSuchRoute):
-    """A request of an S3 client that came to the port of the other API."""
+    """An S3 request was sent to the REST port."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -44,7 +43,7 @@ class NotForS3(NoSuchRoute):
 
 
 class MethodNotAllowed(CallersFault):
-    """A method that the path does not support. `allowed` has the methods that it supports."""
+    """The path does not support this HTTP method."""
 
     code = "method_not_allowed"
     http_status = 405
@@ -66,15 +65,15 @@ class ProblemDocument(msgspec.Struct):
     """An error under `/v1` (RFC 9457)."""
 
     type: str
-    """`urn:dynamo:problem:` and the code."""
+    """`urn:dynamo:problem:` followed by the error code."""
 
     title: str
     status: int
     detail: str
-    """Sentences for people that say what happened and what to do."""
+    """A human-readable explanation of what happened and what to do."""
 
     code: str
-    """A stable word for programs, such as `no_such_bucket`."""
+    """A stable, machine-readable error code, such as `no_such_bucket`."""
 
 
 class FailureJson(msgspec.Struct):
@@ -82,16 +81,15 @@ class FailureJson(msgspec.Struct):
 
     status: Literal["Failure"]
     error: str
-    """A stable word for programs, such as `no_such_bucket`."""
+    """A stable, machine-readable error code, such as `no_such_bucket`."""
 
     detail: str
-    """Sentences for people that say what happened and what to do."""
+    """A human-readable explanation of what happened and what to do."""
 
 
 def json_answer(
     value: Any, status: int = 200, headers: list[tuple[bytes, bytes]] | None = None
 ) -> Answer:
-    """Return a response with `value` as JSON."""
     return Answer(status, [(b"Content-Type", JSON), *(headers or ())], msgspec.json.encode(value))
 
 
@@ -115,11 +113,10 @@ def answer_error(error: BaseException, path: bytes) -> Answer:
 
 
 def is_under_v1(path: bytes) -> bool:
-    """Return True if errors for this path are problem documents."""
     return path == b"/v1" or path.startswith(b"/v1/")
 
 
 def error_headers(error: BaseException, status: int) -> list[tuple[bytes, bytes]]:
-    """Return the headers that an error has in all APIs."""
+    """Return an error's API-independent response headers, such as Retry-After."""
     own = error.http_headers if isinstance(error, DynamoError) else ()
     return [*own, RETRY_AFTER] if status == 503 else list(own)

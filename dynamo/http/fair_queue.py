@@ -1,9 +1,6 @@
-"""A queue for the work of demanding clients, so that other clients need not wait for it.
+"""A queue that prevents expensive clients from starving others.
 
-Some clients send many requests at once, or bytes that take long to decode. Their work goes through
-this queue. Clients that send one request and wait for the response are served at once.
-
-If a turn of the reactor takes long, the next turn takes less work from the queue.
+Pipelined requests and input that is slow to decode are queued; ordinary requests bypass the queue.
 """
 
 from __future__ import annotations
@@ -16,15 +13,14 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.runtime.stalls import timed
 
 TURN_S = 0.01
-"""Seconds that a turn of the reactor should take at most. After a longer turn, the next one takes
-half as many calls from the queue."""
+"""Target duration of a reactor iteration. Exceeding it halves the next batch."""
 
 AT_ONCE_MAX = 64
-"""Calls that one turn takes from the queue, at most."""
+"""Maximum number of queued calls per reactor iteration."""
 
 
 class Turns:
-    """The queue of one port."""
+    """A port's FIFO queue of deferred work, run in batches of adaptive size."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
@@ -33,7 +29,7 @@ class Turns:
         self._last: float | None = None
 
     def run_later(self, act: Callable[[], None]) -> None:
-        """Call `act` in a later turn of the reactor, after the calls that are already queued."""
+        """Queue `act` for a later reactor iteration."""
         self._waiting.append(act)
         if len(self._waiting) == 1 and self._last is None:
             self._last = self._clock.seconds()

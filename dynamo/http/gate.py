@@ -1,19 +1,18 @@
-"""The seam for access control: a gate in front of the routes.
+"""The authorization hook that runs before each route. Without one, all requests are allowed.
 
-A port without a gate lets everybody do everything. Each route tells the gate what it needs, with
-`@describe(needs=...)`:
+Each route declares its requirement with `@describe(needs=...)`:
 
-    "admin"       the admin token. This is the default.
-    "metrics"     the admin token, or the token for metrics
-    "any key"     any access key. The answer has only what it may see, or the handler asks for more.
-                  Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
-    "signer"      any access key. The handler authorizes what the body names.
-    "identity"    nothing, but a credential that is sent must be right
-    "form"        the same. The handler asks for the right, because the form has the names.
-    "greeting"    nothing, and a wrong credential counts as none
-    "nothing"     nothing, and nobody looks at a credential
+    "admin"    the admin token (default)
+    "metrics"  the admin token or the metrics token
+    "any key"  any access key; the handler filters its response or checks further permissions.
+               Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
+    "signer"   any access key; the handler authorizes the resources named in the body
+    "identity" credentials are optional, but must be valid if sent
+    "form"     like "identity"; the handler authorizes the resources named in the form
+    "greeting" credentials are optional, and invalid ones are ignored
+    "nothing"  credentials are not checked
 
-Any other word is an action on what the path names (`dynamo.rest.permissions`).
+Any other value is an action on the bucket or file in the path (`dynamo.rest.permissions`).
 """
 
 from __future__ import annotations
@@ -28,22 +27,21 @@ from dynamo.http.request import Request
 
 
 class Gate(Protocol):
-    """Decides if a client may use a route. `dynamo.features.access.gate` implements it."""
+    """Authenticates and authorizes requests. Implemented in `dynamo.features.access.gate`."""
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        """Set `request.access`, and raise `AccessDenied` unless the client has what is needed.
+        """Set `request.access`. Raise `AccessDenied` unless `request.description.needs` is met.
 
-        `request.description` says what that is. `arguments` are the variables of the route, still
-        percent-encoded. If the result is not None, the check is complete when it has been awaited.
+        `arguments` are the percent-encoded route variables. Await the result unless it is None.
         """
 
 
 @attrs.frozen
 class WithoutOperators:
-    """A gate that refuses operators, who have a port of their own."""
+    """Rejects admin and metrics routes, for nodes that serve them on a separate port."""
 
     others: Gate | None
-    """The gate for all other clients, None if they may do everything."""
+    """The authorization hook for all other routes; None allows everything."""
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         if request.description.needs in ("admin", "metrics"):

@@ -1,4 +1,4 @@
-"""A port for connections with TLS and without. The first byte tells them apart."""
+"""Serves TLS and plaintext on the same port, distinguished by the first byte."""
 
 from __future__ import annotations
 
@@ -26,17 +26,16 @@ ONLY_TLS = (
     b"Content-Type: application/problem+json\r\nContent-Length: %d\r\n\r\n%b"
     % (len(_ONLY_TLS_BODY), _ONLY_TLS_BODY)
 )
-"""The answer to a plain connection where none is accepted."""
+"""The response to a plaintext request when TLS is required."""
 
 SILENT_S = 20.0
-"""Seconds after which a connection is closed if its first byte does not come."""
+"""Timeout for the first byte of a connection."""
 
 
 class OptionalTls(Factory):
-    """Accepts connections with TLS or without, and lets the factory `inside` serve both.
+    """Wraps the factory `inside` to accept TLS, and also plaintext while `takes_plain()`.
 
-    Plain connections are only accepted while `takes_plain()`. `clock` is the reactor. Connections
-    that are still silent count in `connections`, like those that `inside` serves.
+    Connections count toward the limit in `connections` even before their first byte.
     """
 
     noisy = False
@@ -53,12 +52,11 @@ class OptionalTls(Factory):
         self.tls, self.connections = tls, connections
 
     def doStart(self) -> None:
-        """Start the factory inside as well, because it has timers of its own."""
+        """Also start the wrapped factory, which has its own timers."""
         super().doStart()
         self.inside.doStart()
 
     def doStop(self) -> None:
-        """Stop the factory inside as well."""
         self.inside.doStop()
         super().doStop()
 
@@ -67,7 +65,7 @@ class OptionalTls(Factory):
 
 
 class _FirstByte(Protocol):
-    """A connection until its first byte tells what it is. It is idle until then."""
+    """The protocol of a new connection until its first byte arrives. Counts as idle."""
 
     key_id = ""
     counted = 0
@@ -104,27 +102,22 @@ class _FirstByte(Protocol):
     # Methods for `Connections`.
 
     def idle_since(self) -> float | None:
-        """Return the time at which the connection was made."""
         at: float = self._timer.getTime() - SILENT_S
         return at
 
     def stalled_since(self, slow: bool) -> float | None:
-        """Return None, because a silent client has no request."""
         return None
 
     def is_client_ahead(self) -> bool:
-        """Return False, because a silent client has sent nothing."""
         return False
 
     def close_now(self) -> None:
-        """Close the connection in this turn of the reactor."""
         if isinstance(self.transport, Connection):
             close_now(self.transport)
         else:
             self.abort()
 
     def abort(self) -> None:
-        """Break off the connection."""
         self._end_silence()
         transport: Any = self.transport
         transport.abortConnection()

@@ -23,23 +23,22 @@ NO_BODY = frozenset((204, 304))
 """Statuses whose responses have no body (RFC 9110 §6.4.1)."""
 
 Observer = Callable[[str, str, int, float, str], None]
-"""A callback for each response. It gets the route, the method, the status, the seconds and the
-operation."""
+"""Called for each response with route, method, status, duration in seconds and operation."""
 
 Waited = Callable[[float, float], None]
-"""A callback for when the response to a foreground request begins. It gets the present time in the
-reactor's seconds, and the seconds for which the client has waited.
+"""Called with the current reactor time and the latency when a foreground response begins.
 
-The wait is counted from when the request had arrived completely, so that it does not depend on the
-speed of the client. Requests whose body is streamed are left out for the same reason."""
+To exclude the client's speed, latency is measured from the end of the request, and requests with
+streamed bodies are skipped.
+"""
 
 ErrorFormat = Callable[[BaseException, bytes], Answer]
-"""Returns the response for an error that no handler has answered. It also gets the path."""
+"""Builds the response for an unhandled error, given the error and the request path."""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Port:
-    """The settings and the shared state of a port that speaks HTTP."""
+    """Settings and shared state of an HTTP port."""
 
     reactor: Any
     """The reactor. Only its clock and timers are used."""
@@ -48,45 +47,40 @@ class Port:
     """Returns seconds since the epoch, for the Date header."""
 
     body_limit: int
-    """Bytes of the largest body of a request."""
+    """Maximum request body size in bytes."""
 
     silence: float = 20.0
-    """Seconds for which a client may pause in the middle of a request."""
+    """Read timeout during a request, in seconds."""
 
     idle: float = 75.0
-    """Seconds for which an unused connection stays open. A client that reads nothing of its
-    response for as long is broken off."""
+    """Keep-alive timeout in seconds. Also applies to clients that stop reading a response."""
 
     drain_bytes: int = 128 * 1024 * 1024
     drain_seconds: float = 5.0
-    """The limits for reading the rest of a request whose response was sent early. Some clients
-    read it only when they have sent a whole file, and would see a broken pipe, not their 412."""
+    """Limits on draining a request body after an early response. Some clients send the whole body
+    before reading, and would otherwise see a broken pipe instead of the status."""
 
     budget: MemoryBudget
-    """Limits the memory that all connections hold together."""
 
     spool: Spool | None = None
-    """Takes the bytes of uploads whose clients pause. Without it they stay in memory."""
+    """Spills stalled uploads to disk. If None, they stay in memory."""
 
     connections: Connections
-    """Limits the number of connections."""
 
     pauses: PauseDetector
-    """Tells how old a request can be."""
+    """Bounds how long a request may have waited in a socket."""
 
     guard: Guard = everybody
-    """Raises an error for requests that must not be served."""
 
     describe_error: ErrorFormat = answer_error
     observe: Observer | None = None
     foreground: Waited | None = None
 
     running: set[Any] = attrs.field(factory=set)
-    """The requests whose handlers wait. Several ports may share the set."""
+    """In-flight requests. Several ports may share the set."""
 
     for_peers: bool = False
-    """True if only other nodes use the port. They are few, and one HTTP request of theirs carries
-    many operations."""
+    """True for the peer port, which has few connections and batched requests."""
 
     closing: bool = attrs.field(default=False, init=False)
     """True if each connection is to be closed after its next response."""
@@ -95,7 +89,7 @@ class Port:
 
     _second: int = attrs.field(default=-1, init=False)
     _lines: dict[int, bytes] = attrs.field(factory=dict, init=False)
-    """The results of `status_line` in this second."""
+    """Cache for `status_line`, cleared every second."""
 
     def __attrs_post_init__(self) -> None:
         self.turns = Turns(self.reactor)
@@ -116,10 +110,7 @@ class Port:
         return self._lines[status]
 
     def response_bytes(self, answer: Answer, more: bytes = b"") -> bytes:
-        """Return a whole response as bytes, for when no valid request was received.
-
-        `more` has further header lines, each with its line end.
-        """
+        """Serialize a response without a `Request`. `more` holds extra CRLF-terminated headers."""
         fields = b"".join(b"%s: %s\r\n" % field for field in answer.headers)
         body = b"" if answer.status in NO_BODY else answer.body
         length = b"Content-Length: %d\r\n\r\n" % len(body)

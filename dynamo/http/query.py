@@ -1,7 +1,7 @@
-"""The parser of queries, and of forms in the same encoding.
+"""The parser for query strings and URL-encoded forms.
 
-Signatures, bucket policies and handlers all use it. If they read a query in different ways, a
-client could be allowed one thing and do another.
+Signatures, bucket policies and handlers must share it: differences in parsing could let a client
+bypass authorization.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ Parameters = Sequence[tuple[bytes, bytes]]
 """Decoded names and values, in the order in which the client sent them."""
 
 REPEATED_MAX = 64
-"""Names and values whose encoding is cached. Signed links have nearly all of them in common."""
+"""Size of the parameter cache. Presigned URLs share most of their parameters."""
 
 
-@lru_cache(maxsize=1)  # The signature and the handler of a request ask one after the other.
+@lru_cache(maxsize=1)  # Signature verification and the handler parse the same query in succession.
 def parse_query(query: bytes) -> Parameters:
     """Return the parameters of a query. A parameter without a value has the value b""."""
     return tuple(map(_parse_parameter, filter(None, query.split(b"&"))))
@@ -32,8 +32,7 @@ def _parse_parameter(piece: bytes) -> tuple[bytes, bytes]:
 
 
 def split_query(query: bytes) -> list[tuple[bytes, bytes, bytes]]:
-    """Return the decoded name, the equals sign if there is one, and the encoded value of each
-    parameter."""
+    """Return (decoded name, b"=" or b"", encoded value) for each query parameter."""
     pieces = [piece.partition(b"=") for piece in query.split(b"&") if piece]
     return [(unquote_to_bytes(name), equals, value) for name, equals, value in pieces]
 
@@ -44,11 +43,10 @@ def decode_value(value: bytes) -> bytes:
 
 
 def count_parameters(query: bytes) -> int:
-    """Return the number of parameters without decoding them, to refuse too many."""
+    """Count query parameters without decoding them, to enforce a limit cheaply."""
     pieces = query.split(b"&")
     return len(pieces) - pieces.count(b"")
 
 
 def find_values(query: bytes, name: bytes) -> list[bytes]:
-    """Return the values of the parameters with this name."""
     return [value for given, value in parse_query(query) if given == name]

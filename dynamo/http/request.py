@@ -1,15 +1,14 @@
 """An HTTP request and its response.
 
-A handler reads `request.body` and returns an `Answer`, or streams one:
+A handler reads `request.body`, and either returns an `Answer` or streams the response:
 
     request.begin(200, headers)         # with Content-Length
     async for piece in pieces:
-        await request.send(piece)       # waits while the client does not read
+        await request.send(piece)       # applies backpressure
     request.finish()
 
-If the handler raises an exception, the error handlers answer (`dynamo.http.error_handlers`).
-If the response has already begun, the connection is broken off instead, so that the client does not
-take a part for the whole. If the client disconnects, the handler is cancelled.
+Exceptions go to `dynamo.http.error_handlers`. If the response has already begun, the connection is
+aborted so that the client detects truncation. A client disconnect cancels the handler.
 """
 
 from __future__ import annotations
@@ -35,33 +34,33 @@ from dynamo.runtime.timeline import CLIENT, Timeline, waiting_for
 
 NOTHING = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
-"""Bytes that are written at once. Before the next bytes, the client must have room for them."""
+"""Maximum bytes written between backpressure checks."""
 
 
 class AuditNote(msgspec.Struct, frozen=True):
-    """Remarks of a handler about its request, for the audit log."""
+    """Details that a handler adds to its request's audit log entry."""
 
     action: str = ""
-    """Name of the action, "" for the method and the route."""
+    """The action name; "" defaults to the method and route."""
 
     target: str = ""
-    """Name of the file, bucket or key that the request is about, "" for the path."""
+    """The affected file, bucket or access key; "" defaults to the path."""
 
     is_change: bool = False
-    """True if this changes access, buckets or the ring, and not only files."""
+    """True for administrative changes: access control, buckets or the ring."""
 
 
 class Deletion(msgspec.Struct):
-    """The delete of one file, for the audit log. The handler does it inside `with`."""
+    """A context manager that records the outcome of one file deletion for the audit log."""
 
     file: str
     """`BUCKET/KEY`."""
 
     version_id: str
-    """The version that is deleted for good, or ""."""
+    """The object version being permanently deleted, or ""."""
 
     status: int = 0
-    """The HTTP status of this delete alone, 0 while its outcome is not known."""
+    """The HTTP status of this deletion; 0 while unknown."""
 
     def __enter__(self) -> None:
         """Begin the delete."""
@@ -74,30 +73,29 @@ class Deletion(msgspec.Struct):
 
 
 class Identity:
-    """The client of a request, as a `dynamo.http.gate.Gate` has found it.
+    """A request's authenticated client, as set by `dynamo.http.gate.Gate`.
 
-    The defaults are those of a port without a gate. `dynamo.rest.permissions` adds what the
-    client may do with buckets and files.
+    The defaults apply without access control. `dynamo.rest.permissions` adds bucket permissions.
     """
 
     kind: Literal["everybody", "nobody", "key", "admin", "metrics"] = "everybody"
-    """The kind of client: "everybody" if no client needs a key, "nobody" if this one has none."""
+    """"everybody" means that authentication is off; "nobody" is an anonymous client."""
 
     key_id = ""
     """The client's access key, "" if it has none."""
 
     is_limited = False
-    """True if this client has to prove its rights."""
+    """True if the client is subject to permission checks."""
 
     is_provisional = False
-    """True if a handler must ask `confirm` just before it changes something."""
+    """True if the handler must call `confirm` immediately before a write."""
 
     def confirm(self) -> None:
-        """Raise `AccessDenied` if the client has lost its key, its token or a right since it asked.
+        """Recheck authorization, and raise `AccessDenied` if the client no longer has it.
 
-        A client can send a body so slowly that it has lost its right when the body is complete. And
-        a request for a bucket that does not exist is allowed, so that its client learns this.
-        Another client may have made the bucket since.
+        Credentials or permissions may be revoked during a slow upload. Also, a request for a
+        missing bucket is admitted so that it gets a 404, but the bucket may have been created
+        since.
         """
 
 
@@ -124,33 +122,29 @@ class Request(WebRequest):
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
 
     description: RouteDescription = UNDESCRIBED
-    """The description that stands at the route."""
 
     access: Identity = EVERYBODY
-    """The client, as the gate has found it."""
 
     audit_note: AuditNote | None = None
-    """Remarks for the audit log, if the path does not tell enough."""
 
     deletions: Sequence[Deletion] = ()
-    """The results of `deleting`."""
 
     operation: str = ""
-    """The name of the operation, if the route has several, as that of S3 has."""
+    """The operation name, for routes that serve several operations, as in S3."""
 
     timeline: Timeline | None = None
-    """The waits of a client's request since `begun`. A peer's has none."""
+    """The latency breakdown since `begun`; None for peer requests."""
 
     more_headers: tuple[tuple[bytes, bytes], ...] = ()
-    """Headers that the response has besides those of the handler."""
+    """Response headers to send in addition to the handler's."""
 
     foreground: bool = False
-    """True if a client waits for this request. A handler sets it before it waits for anything. The
-    response times of such requests decide how much background work may run."""
+    """True if this request's latency is used to throttle background work. Handlers set it before
+    their first await."""
 
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
-        del self.requestHeaders  # The property below takes its place.
+        del self.requestHeaders  # Replaced by the lazy property below.
         self.site = channel.site
         self.head = head
         self.method = head.method
@@ -171,17 +165,17 @@ class Request(WebRequest):
         return found
 
     def header(self, name: bytes) -> str | None:
-        """Return a request header by its lower-case name. Each byte becomes one character."""
+        """Return a request header by its lower-case name, decoded as Latin-1."""
         value = self.head.fields.get(name)
         return None if value is None else value.decode("latin-1")
 
     @property
     def is_signed_for_s3(self) -> bool:
-        """True if the client signs its requests as S3 clients do."""
+        """True if the Authorization header holds an AWS signature."""
         return self.head.fields.get(b"authorization", b"").startswith(b"AWS")
 
     def is_private(self) -> bool:
-        """Return True if nobody on the network can read this connection."""
+        """Return True for TLS and loopback connections."""
         return self.isSecure() or self.is_local()
 
     def is_local(self) -> bool:
@@ -190,22 +184,22 @@ class Request(WebRequest):
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
-        """Return True if the client no longer waits for the response.
+        """Return True if the client has disconnected; see `ResponseChannel.has_client_left`.
 
-        `age` is that of `ResponseChannel.has_client_left`. Handlers ask this just before a change.
-        So it also raises `AccessDenied` if the client may not make the change any more.
+        Handlers call this just before a write, so it also rechecks authorization and may raise
+        `AccessDenied`.
         """
         if self.access.is_provisional:
             self.access.confirm()
         return self.is_disconnected or self.channel.has_client_left(age)
 
     def deleting(self, bucket: str, key: str, version_id: str = "") -> Deletion:
-        """Return the context in which to delete a file, so that the audit log names it."""
+        """Return a context manager that records a file deletion for the audit log."""
         deletion = Deletion(f"{bucket}/{key}", version_id)
         self.deletions = [*self.deletions, deletion]
         return deletion
 
-    # Answering.
+    # Responding.
 
     def answer(self, answer: Answer) -> None:
         """Send a whole response in one write."""
@@ -227,37 +221,35 @@ class Request(WebRequest):
     def begin_endless(
         self, status: int, headers: list[tuple[bytes, bytes]], unheard_s: float
     ) -> None:
-        """Send the headers of a response that ends with its connection.
+        """Send the headers of a response that lasts until the connection closes.
 
-        `unheard_s` is the time after which a client that acknowledges nothing counts as gone.
+        The client is disconnected if it acknowledges no data for `unheard_s`.
         """
         self.channel.persistent = False
         self.channel.expect_acknowledgements(unheard_s)
         self.begin(status, headers)
 
     def offer(self, piece: bytes) -> bool:
-        """Send a piece of the body if the client has read the last one. Return False if not."""
+        """Send body data without waiting. Return False if the connection is blocked or closed."""
         if self.is_disconnected or self.channel.blocked:
             return False
         self.channel.send(piece)
         return True
 
     async def send(self, piece: bytes, head: bytes = b"") -> None:
-        """Send a piece of the body, and wait until the client has room for more.
-
-        `head` is the result of `make_head`, which shares a write with the first piece.
-        """
+        """Send body data with backpressure, preceded in the same write by `head` (`make_head`)."""
         for at in range(0, len(piece) or bool(head), SEND_BYTES):
             if self.is_disconnected:
                 return
             channel = self.channel
-            channel.send(head + piece[at : at + SEND_BYTES])  # Without a change, this is no copy.
+            channel.send(head + piece[at : at + SEND_BYTES])  # No copy for a whole piece.
             head = b""
             if channel.blocked:
                 await waiting_for(CLIENT, channel.when_writable())
 
     def make_head(self, status: int, headers: list[tuple[bytes, bytes]]) -> bytes:
-        """Begin the response, and return its head. The caller sends that at once."""
+        """Mark the response as started, and return its headers for the caller to send
+        immediately."""
         assert not self.startedWriting, "a request is answered once"
         self.startedWriting = 1
         self.code = status
@@ -284,20 +276,19 @@ class Request(WebRequest):
             self.channel.send(data)
 
     def abort(self) -> None:
-        """Break off the connection, because the response has begun and cannot be completed."""
+        """Reset the connection when a started response cannot be completed."""
         if not (self.finished or self.is_disconnected):
             self.channel.abort()
 
     def finish(self) -> None:
-        """End the response."""
         if not (self.is_disconnected or self.finished):
             super().finish()
 
-    # The end of the handler.
+    # Handler completion.
 
     def answer_result(self, result: object) -> None:
-        """Send what a handler has returned: an `Answer`, text, bytes, or None if it has sent all
-        itself."""
+        """Send a handler's result: an `Answer`, text, bytes, or None if it has already
+        responded."""
         if self.finished or self.is_disconnected:
             return
         if type(result) is Answer:
@@ -311,7 +302,7 @@ class Request(WebRequest):
         self.finish()
 
     def answer_error(self, error: BaseException) -> None:
-        """Send an error, or break off the connection if the response has already begun."""
+        """Send an error response, or abort the connection if the response has already begun."""
         if self.is_disconnected or self.finished:
             return
         if self.startedWriting:
@@ -329,4 +320,4 @@ class Request(WebRequest):
         if running is not None:
             running.cancel()
         if is_unfinished and self.site.audit is not None:
-            self.site.audit(self)  # The handler may have done a part of its work.
+            self.site.audit(self)  # The handler may have partially completed.

@@ -1,11 +1,6 @@
-"""The body of a request, as a `ByteSource`.
+"""Request bodies, as `ByteSource`s: buffered if small, streamed with backpressure if large.
 
-- `BufferedBody` is a small body that is complete before the handler runs.
-- `StreamingBody` is a large body that arrives while the handler reads it. The client is paused if
-  it sends much more than the handler has asked for.
-
-Only if many clients pause in the middle of large bodies, their bytes wait on the disk
-(`dynamo.http.spool`).
+When many uploads stall, their buffers spill to disk (`dynamo.http.spool`).
 """
 
 from __future__ import annotations
@@ -23,25 +18,25 @@ from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
 from dynamo.runtime.timeline import CLIENT, waiting_for
 
 UNREAD_MAX = 64 * 1024
-"""Bytes that may arrive beyond what the handler has asked for."""
+"""Read-ahead limit: bytes buffered beyond what the handler has requested."""
 SMALL_READ = 2 * UNREAD_MAX
-"""A read of more bytes than this must first take room in the port's memory budget."""
+"""Reads larger than this require a lease from the port's memory budget."""
 
 
 class Sender(Protocol):
-    """The connection that a body arrives on, as far as the body controls it."""
+    """Flow control for the connection on which a body arrives."""
 
     def pause_sender(self) -> None:
         """Stop reading from the client."""
 
     def resume_sender(self) -> None:
-        """Read from the client again."""
+        """Resume reading from the client."""
 
     def invite_sender(self) -> None:
-        """Tell a client that waits for "100 Continue" to send the body."""
+        """Send "100 Continue" if the client expects it."""
 
     def expect(self, size: int) -> None:
-        """Receive about `size` bytes at once, because a reader waits for them. 0 if none does."""
+        """Size socket reads for a reader that awaits `size` bytes; 0 if there is no reader."""
 
 
 class BufferedBody:
@@ -56,7 +51,6 @@ class BufferedBody:
         self._at = 0
 
     async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes, or fewer at the end of the body."""
         start = self._at
         self._at = stop = start + size
         return self.data if start == 0 and stop >= len(self.data) else self.data[start:stop]
@@ -66,7 +60,7 @@ class StreamingBody:
     """A body that is still arriving. Only one `read` may wait at a time."""
 
     after_wait: Callable[[], Awaitable[None]] | None = None
-    """Checks that the request may go on, each time that it has waited for its client."""
+    """Called after each wait for the client, to check that the request may continue."""
 
     def __init__(
         self, length: int | None, sender: Sender, budget: MemoryBudget, spool: Spool | None
@@ -74,7 +68,7 @@ class StreamingBody:
         self.length = length
         self._sender, self._budget, self._spool = sender, budget, spool
         self._seen = 0
-        """Bytes that were here when this body last looked if its client pauses."""
+        """Bytes buffered at the last stall check."""
         self._pieces: deque[bytes] = deque()
         self._held = 0
         self._ended = False
@@ -86,8 +80,7 @@ class StreamingBody:
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, or fewer at the end of the body.
 
-        Raise `Overloaded` if there is no room in memory, and `BadRequest` if the client stops
-        sending.
+        Raise `Overloaded` if memory is exhausted, and `BadRequest` if the client stops sending.
         """
         if self._held < size and not self._ended and self._error is None:
             if size > SMALL_READ:
@@ -105,7 +98,6 @@ class StreamingBody:
 
     @property
     def is_arriving(self) -> bool:
-        """Return True until the whole body is here."""
         return not self._ended
 
     @property
@@ -114,14 +106,12 @@ class StreamingBody:
         return self._waiter is not None
 
     async def make_room(self, size: int) -> MemoryLease:
-        """Wait until the memory budget has room for `size` bytes of this body."""
+        """Wait for a memory lease for up to `size` bytes of this body."""
         return await self._budget.take(min(size, self.length or size))
 
     async def _arrive_in_room(self, size: int) -> None:
-        """Take room in the memory budget, and wait for `size` bytes. Then free the room again.
-
-        While the client pauses, the bytes wait in the spool, and need no room.
-        """
+        """Wait for `size` bytes under a memory lease. Spill to disk and release it during
+        stalls."""
         spool = self._spool if size <= SLOT_BYTES else None
         room = await self.make_room(size)
         try:
@@ -144,7 +134,7 @@ class StreamingBody:
             room.free()
 
     async def _arrive_or_pause(self, size: int, *, may_pause: bool) -> bool:
-        """Wait like `_arrive`. Return False if the client pauses instead."""
+        """Wait for `size` bytes or the end of the body. Return False if the client stalls first."""
         if may_pause:
             self._watch()
         try:
@@ -165,7 +155,7 @@ class StreamingBody:
         return True
 
     async def _put_aside(self, spool: Spool) -> Slot | None:
-        """Move the bytes that are here into the spool. Return None if they stay."""
+        """Move the buffered bytes to the spool. Return None if that fails."""
         slot = await spool.put(list(self._pieces))
         if slot is not None:
             self._take(slot.size)
@@ -184,7 +174,7 @@ class StreamingBody:
         await waiting_for(CLIENT, waiter)
 
     def feed(self, data: bytes) -> None:
-        """Add bytes from the connection. Pause the client if nobody reads them."""
+        """Buffer received bytes, and pause the connection at the read-ahead limit."""
         if self._ended or self._error is not None:
             return
         self._pieces.append(data)
@@ -212,7 +202,7 @@ class StreamingBody:
         self._wake()
 
     def _take(self, size: int) -> bytes:
-        """Remove up to `size` bytes from those that have arrived, and return them."""
+        """Remove and return up to `size` buffered bytes."""
         pieces = self._pieces
         if pieces and len(pieces[0]) == size:
             self._held -= size
@@ -250,10 +240,7 @@ def incomplete() -> BadRequest:
 
 
 async def read_all(body: ByteSource, limit: int, what: str = "body") -> bytes:
-    """Read a whole body. Raise `TooLarge` if it has more than `limit` bytes.
-
-    `what` names the body in the text of the error.
-    """
+    """Read a whole body. Raise `TooLarge`, labelled with `what`, above `limit` bytes."""
     if body.length is not None and body.length > limit:
         raise TooLarge(what, limit)
     data = await body.read(limit + 1)

@@ -1,9 +1,7 @@
-"""A parser for the head of an HTTP/1 request: the request line and the headers.
+"""Parses the HTTP/1 request line and headers (the "head") with llhttp, through httptools.
 
-The parsing is done by llhttp, the parser of Node.js, in the package httptools. It is strict,
-because a proxy may read ambiguous bytes in another way than this node. An attacker could use that
-to hide a second request in the first (request smuggling). So these are refused: a bare CR or LF, a
-space before the colon, two lengths, and a length beside a transfer encoding (RFC 9112 §2.2, §5,
+Parsing is strict, to prevent request smuggling. It rejects a bare CR or LF, whitespace before the
+colon, duplicate Content-Length, and Content-Length with Transfer-Encoding (RFC 9112 §2.2, §5,
 §6.3).
 """
 
@@ -18,16 +16,17 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from dynamo.errors import BadRequest
 
 SAFE_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS"))
-"""The methods of requests that change nothing (RFC 9110 §9.2.1)."""
+"""Read-only methods (RFC 9110 §9.2.1)."""
 
 FIELDS_MAX = 200
-"""Header lines that a request may have."""
+"""Maximum number of header lines."""
 BYTES_MAX = 32 * 1024
-"""Bytes that a head may have."""
+"""Maximum combined size of the request line and headers."""
 HOST_BYTES_MAX = 515
-"""Bytes that a Host header may have: a bucket's name of 255, a dot, a host name of 253, and a port.
+"""Maximum Host header size: a bucket name (255), a dot, a host name (253) and a port.
 
-The S3 API looks for the node's name behind each dot. With thousands of dots this takes seconds."""
+Virtual-host matching tries every dot, which would take seconds with thousands of dots.
+"""
 END = b"\r\n\r\n"
 _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
 _CLOSE = re.compile(rb"(?:^|,)\s*close\s*(?:,|$)", re.IGNORECASE)
@@ -51,7 +50,7 @@ REASONS = (
     ("expected (cr|lf)", "Each header line must end with CR LF, and have no other CR or LF."),
     ("header|start line", "Each header must be one line, Name: value, without control characters."),
 )
-"""The message for the client, by the first pattern that is found in llhttp's complaint."""
+"""Maps patterns in llhttp's errors to client-facing messages. The first match wins."""
 
 
 class RequestHead(msgspec.Struct, kw_only=True):
@@ -66,13 +65,12 @@ class RequestHead(msgspec.Struct, kw_only=True):
     """The part of the URI after the question mark, percent-encoded."""
 
     http10: bool
-    """True if the client speaks HTTP/1.0 instead of HTTP/1.1."""
 
     fields: dict[bytes, bytes]
     """The headers by lower-case name. Values of a repeated header are joined by a comma."""
 
     length: int | None
-    """The announced length of the body in bytes, None for a chunked body."""
+    """The Content-Length, or None for a chunked body."""
 
     keep_alive: bool
     """True if the connection may serve another request. With HTTP/1.0 it never does."""
@@ -82,14 +80,14 @@ class RequestHead(msgspec.Struct, kw_only=True):
 
 
 class BadHead(BadRequest):
-    """Bytes that are not the head of a valid HTTP/1 request."""
+    """The request line or headers are malformed."""
 
     def __init__(self, detail: str) -> None:
         super().__init__("bad_request", detail)
 
 
 class _Seen:
-    """A collector for what the parser finds. The parser calls its `on_…` methods."""
+    """Collects the URL and headers from the parser's callbacks."""
 
     __slots__ = ("fields", "lines", "target")
 
@@ -109,13 +107,12 @@ class _Seen:
             )
         name = name.lower()
         earlier = self.fields.get(name)
-        # Two headers of one name mean the same as one with both values (RFC 9110 §5.3).
-        # The signatures of S3 clients cover repeated headers in this form.
+        # Join repeated headers with commas (RFC 9110 §5.3), as S3 signatures also do.
         self.fields[name] = value if earlier is None else earlier + b"," + value
 
 
 def parse(block: bytes) -> RequestHead:
-    """Parse a complete head. `block` must not include the empty line at its end.
+    """Parse a request line and headers, given without the final empty line.
 
     Raise `BadHead`, or another `BadRequest` if there are too many headers.
     """
@@ -140,8 +137,7 @@ def parse(block: bytes) -> RequestHead:
     if encoding is not None and encoding.lower() != b"chunked":
         raise BadHead(BAD_ENCODING)
     if target[:1] != b"/" and (url := _URL.fullmatch(target)):
-        # A client that takes this node for a proxy sends a full URL. Its host counts instead of the
-        # Host header (RFC 9112 §3.2.2).
+        # In an absolute-form target, the host overrides the Host header (RFC 9112 §3.2.2).
         if not 0 < len(url["host"]) <= HOST_BYTES_MAX or not _is_host(url["host"]):
             raise BadHead("The URL must have one host, with or without a port, and no user name.")
         fields[b"host"], target = url["host"], b"/" + url["rest"]
@@ -164,16 +160,11 @@ def parse(block: bytes) -> RequestHead:
 
 @lru_cache(maxsize=1024)
 def _is_host(value: bytes) -> bool:
-    """Check a Host header. Results are cached, because most requests name the same few hosts."""
     return _HOST.fullmatch(value) is not None
 
 
 class Partial:
-    """A head that arrives in several pieces.
-
-    It is checked as it arrives, and each byte only once. So a client that sends single bytes costs
-    no more than another.
-    """
+    """Incomplete request headers, validated incrementally so that the cost stays linear."""
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -181,10 +172,7 @@ class Partial:
         self._in_target = True
 
     def feed(self, more: bytes) -> bool:
-        """Add bytes. Return True if the head is now complete.
-
-        Raise `BadHead` if these bytes cannot begin a request, whatever follows.
-        """
+        """Append bytes. Return True once the headers are complete; raise `BadHead` if invalid."""
         data = self.data
         searched = max(0, len(data) - len(END) + 1)
         data += more
@@ -204,16 +192,13 @@ class Partial:
 
 
 def target(block: bytes) -> bytes:
-    """Guess the path that an invalid head asks for, or return "/"."""
+    """Extract the path from a malformed request if possible, or return "/"."""
     words = block.partition(b"\r\n")[0].split(b" ")
     return words[1] if len(words) > 1 and words[1].startswith(b"/") else b"/"
 
 
 def _escaped(line: bytes) -> bytes:
-    """Percent-encode the bytes of a request line that are not ASCII.
-
-    llhttp refuses them, but many clients send a path just as it was typed.
-    """
+    """Percent-encode non-ASCII bytes in a request line. Clients send them; llhttp rejects them."""
     return _BEYOND_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], line)
 
 
@@ -221,9 +206,9 @@ def _feed(parser: HttpRequestParser, data: bytes) -> None:
     try:
         parser.feed_data(data)
     except HttpParserUpgrade:
-        pass  # the client offers another protocol, which this server ignores
+        pass  # Ignore the Upgrade header.
     except HttpParserError as error:
         if isinstance(error.__context__, BadRequest):
-            raise error.__context__ from None  # `_Seen` has raised it
+            raise error.__context__ from None  # Raised by `on_header`.
         found = (reason for pattern, reason in REASONS if re.search(pattern, str(error).lower()))
         raise BadHead(next(found, BAD_LINE)) from None

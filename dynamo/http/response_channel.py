@@ -1,4 +1,4 @@
-"""The sending half of a connection. It notices clients that do not read their responses."""
+"""The sending half of an HTTP connection, with backpressure and disconnect detection."""
 
 from __future__ import annotations
 
@@ -23,47 +23,43 @@ from dynamo.http.tls import TlsTransport, tcp_below
 from dynamo.runtime.direct_write import DirectWriter
 
 TRANSFER_BYTES = 1024 * 1024
-"""Bytes that one system call may send, or receive of a large body."""
+"""Maximum bytes per system call when sending, or when receiving a large body."""
 
 READ_BYTES = 16 * 1024
-"""Bytes that one system call may receive otherwise."""
+"""Default socket read size."""
 
 PEER_READ_BYTES = 64 * 1024
-"""The same for requests of peers."""
 
 UNSENT_BYTES = 128 * 1024
-"""Unsent bytes that the kernel may hold for one client. By default it holds several megabytes."""
+"""Limit on unsent bytes in a socket's kernel buffer. The default is several megabytes."""
 
 AHEAD_BYTES = 16 * 1024
-"""Unread bytes in the kernel that show a client to be faster than this node."""
+"""With this many unread bytes in the socket, the server is the bottleneck, not the client."""
 
 FRESH_S = 0.5
-"""A request younger than this still has a client, because no client gives up so soon."""
+"""Requests younger than this skip the disconnect check, since no client times out so soon."""
 
 TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """The socket option's number on Linux, for builds of Python that lack the name."""
 
 TCP_ESTABLISHED = 1
-"""State of a TCP connection on Linux that neither side has closed."""
 
 
 def has_ended(handle: socket.socket) -> bool:
-    """Return True if either side has closed a TCP connection, even behind unread bytes. This needs
-    Linux."""
+    """Return True if either side has closed a TCP connection, even with unread data. Linux only."""
     if sys.platform != "linux":
         return False
     return handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
 
 
 def close_now(tcp: Connection) -> None:
-    """Close a TCP connection in this turn of the reactor.
+    """Close a TCP connection synchronously.
 
-    `loseConnection` would close it in a later turn. By then a hundred new clients may have come,
-    and the process would have no file descriptors left.
+    `loseConnection` is deferred, so a burst of new clients could exhaust the file descriptors.
 
-    A new socket may get the descriptor in this turn, and with it an event that was meant for this
-    one. An event of a socket that is being read does no harm. That of a socket that is only waiting
-    to close can be a bare hang-up, so such a socket goes in the next turn.
+    A new socket may reuse the descriptor in the same reactor iteration, and receive a stale event.
+    A stale read event is harmless, but a hang-up is not, so a socket that is already disconnecting
+    is closed in the next iteration.
     """
     if tcp.disconnecting:
         tcp.abortConnection()
@@ -84,17 +80,17 @@ class ResponseChannel(Protocol):
         self.persistent = True
         """True if another request may follow on this connection."""
         self.guest = False
-        """True if the connection is one too many, and may only ask for the node's health."""
+        """True if the connection is over the limit, and serves only health checks."""
         self.blocked = False
         self.unsent = 0
-        """Bytes of the last write that the kernel did not take."""
+        """Bytes of the last write that did not fit into the socket buffer."""
         self._unblocked: Deferred[None] | None = None
         self._tcp: Connection | None = None
-        """The TCP connection, which may be inside TLS. None in tests without a socket."""
+        """The underlying TCP connection. None in tests without a socket."""
         self._writer: DirectWriter | None = None
         """Writes to the TCP connection. None with TLS."""
         self.silent_at = 0.0
-        """A time before which the current request cannot have been sent."""
+        """The earliest time at which the current request can have been sent."""
 
     def connectionMade(self) -> None:
         self.silent_at = self.site.pauses.oldest_arrival()
@@ -116,33 +112,26 @@ class ResponseChannel(Protocol):
             transport.registerProducer(self, True)
 
     def getPeer(self) -> IAddress:
-        """Return the address of the client."""
         return self._peer
 
     def getHost(self) -> IAddress:
-        """Return the address to which the client has connected."""
         return self._host
 
     def isSecure(self) -> bool:
-        """Return True if the connection uses TLS."""
         return self._is_secure
 
     @property
     def read_bytes(self) -> int:
-        """Return how many bytes of a small request one system call may receive."""
+        """The default socket read size for this port."""
         return PEER_READ_BYTES if self.site.for_peers else READ_BYTES
 
     def read_at_once(self, size: int) -> None:
-        """Set how many bytes are received at once.
-
-        A large body is faster in large pieces. Small pieces are better for bytes that have to be
-        kept in memory or take long to decode.
-        """
+        """Set the socket read size. Large reads are faster; small ones bound memory and CPU
+        time."""
         if self._tcp is not None:
             self._tcp.bufferSize = min(size, TRANSFER_BYTES)
 
     def send(self, data: bytes) -> None:
-        """Write bytes to the client, at once if possible."""
         # After a pause of this process, the next request may have waited as long as the pause took.
         self.silent_at = self.site.pauses.oldest_arrival()
         if self._writer is None:
@@ -150,16 +139,13 @@ class ResponseChannel(Protocol):
             transport: Any = self.transport
             transport.write(data)
         elif unsent := self._writer.write(data, self.resumeProducing):
-            # Twisted would pause a producer from 64 KiB on, too much for ten thousand connections.
+            # Pause now: Twisted's 64 KiB threshold is too high for ten thousand connections.
             self.unsent = unsent
             if not self.blocked:
                 self.pauseProducing()
 
     def expect_acknowledgements(self, seconds: float) -> None:
-        """Let the kernel break the connection if it acknowledges no bytes for so many seconds.
-
-        By default Linux goes on trying for a quarter of an hour.
-        """
+        """Set TCP_USER_TIMEOUT. By default, Linux retransmits for about 15 minutes."""
         if self._tcp is not None and sys.platform == "linux":
             number, value = socket.TCP_USER_TIMEOUT, int(seconds * 1000)
             self._tcp.socket.setsockopt(socket.IPPROTO_TCP, number, value)
@@ -169,7 +155,7 @@ class ResponseChannel(Protocol):
         return self.persistent
 
     def abort(self) -> None:
-        """Break off the connection without sending the rest."""
+        """Reset the connection, discarding unsent data."""
         transport: Any = self.transport
         transport.unregisterProducer()
         transport.abortConnection()
@@ -180,17 +166,17 @@ class ResponseChannel(Protocol):
         transport.loseConnection()
 
     def close_now(self) -> None:
-        """Close an unused connection in this turn of the reactor."""
+        """Close an idle connection synchronously."""
         if self._tcp is None:
             self.loseConnection()
         else:
             close_now(self._tcp)
 
     def acknowledge_old_request(self) -> None:
-        """Acknowledge the packets of a request that may be old, at once.
+        """Send an immediate TCP ACK for a possibly stale request.
 
-        Linux delays this by 40 ms. If the network held back a request until its client had gone,
-        the end of the connection comes only after this acknowledgement.
+        Linux delays ACKs by 40 ms. If the network delayed a request until after its client
+        disconnected, the disconnect is seen only after this ACK.
         """
         if sys.platform != "linux":
             return
@@ -200,22 +186,19 @@ class ResponseChannel(Protocol):
                 handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def takes_direct_writes(self) -> bool:
-        """Return True if bytes may be written to the socket now, past this object."""
+        """Return True if the caller may bypass this channel and write directly to the socket."""
         return self._writer is not None and self._writer.is_drained
 
     def find_socket(self) -> Any:
-        """Return the socket, or None if a test has none."""
+        """Return the socket, or None in tests without one."""
         handle = getattr(tcp_below(self.transport), "getHandle", None)
         return None if handle is None else handle()
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
-        """Return True if the client has closed the connection behind an old request.
+        """Return True if the request may be `age` seconds old and its client has disconnected.
 
-        A request is old if it may have been sent `age` seconds ago.
-
-        If this process or the network was paused, the kernel may hold the request and the end of
-        the connection together. The reactor delivers the request first, so this looks ahead into
-        the kernel's buffer. A client that closes only its sending side also counts as gone.
+        After a process or network stall, the socket may hold both the request and the FIN. The
+        reactor delivers the request first, so peek at the socket. A half-close also counts.
         """
         if self.site.reactor.seconds() - self.silent_at < age:
             return False
@@ -224,7 +207,7 @@ class ResponseChannel(Protocol):
             return False
         try:
             if self._is_secure and sys.platform == "linux":
-                # The client says goodbye in TLS before it closes, so there are bytes to read.
+                # Peeking would find the TLS close_notify instead of EOF.
                 return has_ended(handle)
             return not handle.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
@@ -233,7 +216,7 @@ class ResponseChannel(Protocol):
             return True
 
     def is_client_ahead(self) -> bool:
-        """Return True if the client has done its part, and the reactor has not come to it yet."""
+        """Return True if the socket is ready, but the reactor has not serviced it yet."""
         handle = self.find_socket()
         if handle is None or handle.fileno() < 0:
             return False
@@ -245,21 +228,16 @@ class ResponseChannel(Protocol):
         return int.from_bytes(unread, sys.byteorder) >= AHEAD_BYTES
 
     def when_writable(self) -> Deferred[None]:
-        """Return a Deferred that fires when the client has room for more bytes.
-
-        It is cancelled if the client disconnects.
-        """
+        """Return a Deferred that fires when writing may resume, or is cancelled on disconnect."""
         if self._unblocked is None:
             self._unblocked = Deferred(self._forget)
         return self._unblocked
 
     def pauseProducing(self) -> None:
-        """Stop sending, because the client reads more slowly than this node writes."""
         self.blocked = True
         self.blocked_changed()
 
     def resumeProducing(self) -> None:
-        """Send on, because the client has read what was sent."""
         self.blocked = False
         self.unsent = 0
         self.blocked_changed()
@@ -271,10 +249,10 @@ class ResponseChannel(Protocol):
         """Do nothing, because `connectionLost` follows."""
 
     def blocked_changed(self) -> None:
-        """Act on a change of `blocked`. The receiving half of the connection overrides this."""
+        """Hook for subclasses, called when `blocked` changes."""
 
     def release(self) -> None:
-        """Cancel the Deferred of `when_writable`, because the client is gone."""
+        """Cancel any pending `when_writable` after a disconnect."""
         unblocked, self._unblocked = self._unblocked, None
         if unblocked is not None:
             unblocked.cancel()

@@ -1,13 +1,12 @@
-"""The description of a route, which stands at the route.
+"""The `@describe` decorator, which declares a route's permission and OpenAPI metadata.
 
     @app.route("/v1/keys", methods=["POST"])
     @describe("Keys", body=_NewKey, answers={201: MadeKeyJson}, errors=(SettingsFull,))
     async def create_key(self, request: Request) -> Answer:
-        '''Make an access key.'''
+        '''Create an access key.'''
 
-The handler's name is that of the operation in generated clients, and its docstring is written for
-their users. `query` is what it gives to `read_query`, and `body` what it gives to `read_json`.
-`describe` returns the handler itself, so a request does not pass through it.
+The handler's name becomes the operation id, and its docstring the public description. `query` and
+`body` must match what it passes to `read_query` and `read_json`. The handler is not wrapped.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ Tag = Literal[
 ]
 
 Named = Mapping[str, Any]
-"""Parameters or headers: the type of each by its name. `about` makes such a type."""
+"""Maps parameter or header names to their types, usually annotated with `about`."""
 
 Body = type | Mapping[str, Any]
 """The type of a JSON body, or the types of a body by media type."""
@@ -47,13 +46,13 @@ _NONE: Named = MappingProxyType({})
 
 
 def about(kind: Any, text: str, **limits: Any) -> Any:
-    """Return a type with a description. `limits` are those of `msgspec.Meta`, such as `ge=1`."""
+    """Annotate a type with a description and `msgspec.Meta` constraints, such as `ge=1`."""
     return Annotated[kind, Meta(description=text, **limits)]
 
 
 @attrs.frozen
 class Returned:
-    """An answer of a route. Without a text, the docstring of its body describes it."""
+    """A documented response. `text` defaults to the docstring of the body type."""
 
     body: Body | None = None
     text: str = ""
@@ -68,15 +67,15 @@ def _as_returned(answers: Mapping[int, type | Returned]) -> dict[int, Returned]:
 
 @attrs.frozen
 class RouteDescription:
-    """All that the URL map does not know of a route. It is a decorator, below `@app.route`."""
+    """A route's permission and OpenAPI metadata. Apply it as a decorator below `@app.route`."""
 
     tag: Tag
 
     needs: str = "admin"
-    """The right that a client must have (`dynamo.http.gate`)."""
+    """The required permission (`dynamo.http.gate`)."""
 
     answers: Mapping[int, Returned] = attrs.field(converter=_as_returned, kw_only=True)
-    """By status. A type stands for its JSON."""
+    """Responses by status. A bare type means a JSON body of that type."""
 
     path: Named = _NONE
     """The variables of the route other than `bucket` and `key`."""
@@ -86,13 +85,13 @@ class RouteDescription:
     body: Body | None = None
 
     errors: Sequence[type[DynamoError] | DynamoError] = ()
-    """The errors that not every route has. A bucket in the path implies `NoSuchBucket`. For a class
-    without a fixed code, give an example of the error."""
+    """Route-specific errors. A bucket in the path implies `NoSuchBucket`. For a class without a
+    fixed code, pass an instance."""
 
     error_headers: Mapping[int, Named] = MappingProxyType({})
 
     has_head: bool = False
-    """True to list HEAD as an operation of its own."""
+    """True to document HEAD as a separate operation."""
 
     def __call__(self, handler: Handler) -> Handler:
         setattr(handler, _ATTRIBUTE, self)  # Klein copies it to the endpoint.
@@ -100,7 +99,7 @@ class RouteDescription:
 
     @property
     def is_for_browsers(self) -> bool:
-        """True if people use the route in a browser, which a refusal should ask for a password."""
+        """True if an authentication failure should trigger the browser's password prompt."""
         return self.tag == "Forms"
 
 
@@ -109,5 +108,4 @@ UNDESCRIBED = describe("Node", answers={200: Returned()})
 
 
 def description_of(endpoint: Callable[..., Any]) -> RouteDescription:
-    """Return the description of an endpoint of a Klein app."""
     return getattr(endpoint, _ATTRIBUTE, UNDESCRIBED)

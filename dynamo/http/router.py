@@ -1,8 +1,8 @@
-"""Decides whether a request is served, finds its handler, and runs it.
+"""Request admission, routing and dispatch.
 
-A key may contain any character, also slashes and `..`. Paths are therefore matched exactly as the
-client sent them: percent-encoded, without merging slashes, and without redirects. A handler gets
-the encoded parts and decodes them once (`dynamo.kernel.model.names.decode_path`).
+Keys may contain any character, including slashes and `..`, so paths are matched verbatim:
+percent-encoded, without merging slashes or redirecting. Handlers decode route variables exactly
+once (`dynamo.kernel.model.names.decode_path`).
 """
 
 from __future__ import annotations
@@ -26,31 +26,29 @@ from dynamo.http.routes import ApiRoutes, Rest
 from dynamo.runtime import timeline
 
 OLD_S = 2.0
-"""Age in seconds from which a request is old for any route. The routes that store files are more
-careful. But some clients close their sending side at once, and a busy node needs a moment."""
+"""Write requests older than this are dropped if the client has disconnected. The margin allows for
+clients that half-close immediately. Routes that store files use a stricter limit."""
 
 PEER_ROUTES = "/peer/"
-"""The beginning of the routes that only other nodes use."""
 
 ALWAYS = frozenset(
     (b"/healthz", b"/readyz", b"/metrics", b"/v1/problems", b"/peer/hello", b"/peer/state")
 ) | {b"/minio/health/live", b"/minio/health/ready"}
-"""Paths that are served even if the node is out of memory or connections. Operators and other nodes
-need them to see how the node is."""
+"""Health and monitoring paths, served even when the node is out of memory or connections."""
 
 Handlers = Iterator[Callable[[Request, Failure], Any]]
-"""The error handlers that have not seen an error yet."""
+"""The error handlers that remain to be tried."""
 
 Match = tuple[ApiRoutes, str, Mapping[str, Any], str, RouteDescription]
 """The app, the endpoint, the variables, the rule and the description of a route."""
 
 
 class Router:
-    """The way from a request to its handler in one of several Klein apps.
+    """Dispatches requests to several Klein apps.
 
-    It does what `klein.resource.KleinResource` does for one app: Werkzeug finds the route in the
-    URL map, Klein runs its handler, and an error goes to the handlers of `handle_errors`. That
-    class itself decodes the path before it is matched, and fails if the Host header is unusual.
+    Like `klein.resource.KleinResource`, it matches with Werkzeug and runs handlers and error
+    handlers through Klein. That class, however, decodes the path before matching, and fails on
+    unusual Host headers.
     """
 
     def __init__(self, apps: tuple[ApiRoutes, ...], gate: Gate | None = None) -> None:
@@ -58,14 +56,11 @@ class Router:
         self._apps = apps
         self._routes = _join_routes(tuple([app.url_map for app in apps]))
         self._fixed: dict[tuple[bytes, bytes], Match] = {}
-        """What Werkzeug has found for each method and path, if the route has no variables."""
+        """Cached matches by method and path, for routes without variables."""
 
     def serve(self, request: Request) -> None:
-        """Check a request, run its handler, and have the request send the result.
-
-        The connection calls this when the handler can begin. A small body is complete by then, and
-        a large one is still arriving.
-        """
+        """Authorize a request, run its handler and send the result. The body may still be
+        arriving."""
         site = request.site
         request.begun = site.reactor.seconds()
         if (request.channel.guest or site.budget.is_full) and request.path not in ALWAYS:
@@ -97,7 +92,7 @@ class Router:
         # `request_head` has escaped all bytes that are not ASCII.
         method, path = request.method.decode("ascii"), request.path.decode("ascii")
         if path.startswith("//"):
-            # Werkzeug would drop the slash. A proxy that forbids a path would let this through.
+            # Werkzeug would drop the extra slash, which could bypass a proxy's path rules.
             raise NotFound
         rule, arguments = self._routes.match(path, method, return_rule=True)
         index, endpoint = rule.endpoint
@@ -108,18 +103,17 @@ class Router:
         return found
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
-        """Raise an error if the request must not be served. The result is that of `Gate.check`."""
+        """Reject stale writes, then return the result of `Gate.check`."""
         is_change = request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES)
         if is_change and request.has_client_left(OLD_S):
-            # This process may have been stopped with the request in its socket. The client may
-            # have made newer changes through another node since. A peer only sends requests
-            # that do no harm when they are late.
+            # The request may have waited in the socket during a process pause, while the client
+            # made newer writes through another node. Peer requests are safe to apply late.
             raise ClientLeft
         return None if self._gate is None else self._gate.check(request, arguments)
 
 
 async def _run_after(checked: Awaitable[None], run: Callable[[], Any]) -> Any:
-    """Run a handler when the client's rights have been checked."""
+    """Run a handler after asynchronous authorization."""
     await checked
     result = run()
     return await result if isinstance(result, Deferred) else result
@@ -133,7 +127,7 @@ def _handlers_of(app: ApiRoutes | None) -> Handlers:
 
 
 def _answer(result: Any, request: Request, handlers: Handlers) -> None:
-    """Send the result of a handler when it is there. Give a `Failure` to the next error handler."""
+    """Send a handler's result once available. Pass a `Failure` to the next error handler."""
     if isinstance(result, Deferred):
         request.running = result
         request.site.running.add(request)
@@ -159,7 +153,7 @@ def _answer(result: Any, request: Request, handlers: Handlers) -> None:
 
 
 def _turn_away(request: Request) -> None:
-    """Answer that the port is out of connections or memory."""
+    """Respond with 503 when the port is out of connections or memory."""
     if request.channel.guest:
         request.answer_error(Overloaded("table of connections"))
     else:
@@ -169,10 +163,9 @@ def _turn_away(request: Request) -> None:
 
 @lru_cache(maxsize=16)
 def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
-    """Return the URL maps of several apps as one.
+    """Merge URL maps. Each endpoint becomes (index in `maps`, original endpoint).
 
-    An endpoint in it is the place of its app in `maps`, and the endpoint in that app. Werkzeug
-    needs milliseconds for each route. So the nodes of a simulated cluster share one map.
+    Werkzeug takes milliseconds to compile a route, so simulated nodes share the cached result.
     """
     joined = Map(
         strict_slashes=False,

@@ -1,4 +1,4 @@
-"""The Klein app of one API."""
+"""The Klein subclass on which each API declares its routes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 
 class Rest(BaseConverter):
-    """The variable `<rest:name>` in a route: the rest of the path, slashes included, or nothing."""
+    """The `<rest:name>` converter: matches the possibly empty remainder of the path."""
 
     regex = "(?s:.*)"
     weight = 300
@@ -24,8 +24,7 @@ class Rest(BaseConverter):
 class ApiRoutes(Klein):
     """A Klein app whose routes may use `<rest:name>`, and whose handlers may return an `Answer`.
 
-    Klein shows its error handlers only to its own resource, so this class keeps a list of them for
-    `dynamo.http.router`.
+    Klein's list of error handlers is private, so this class keeps one for `dynamo.http.router`.
     """
 
     def __init__(self) -> None:
@@ -53,7 +52,8 @@ class ApiRoutes(Klein):
         return register_here
 
     def bound_error_handlers(self) -> Iterator[Callable[[Any, Failure], Any]]:
-        """Yield the error handlers in their order. Each returns a failure that is not its kind."""
+        """Yield the error handlers in order. Each passes through failures that it does not
+        handle."""
         for kinds, handler in self.error_handlers:
             yield partial(self._handle_error, kinds, handler)
 

@@ -1,4 +1,4 @@
-"""A page that takes long to compute, made without blocking other requests."""
+"""Renders an expensive page, such as `/metrics`, in time slices that do not block the reactor."""
 
 from __future__ import annotations
 
@@ -11,16 +11,15 @@ from twisted.python.failure import Failure
 from dynamo.runtime.stalls import timed
 
 SLICE_S = 0.004
-"""Seconds of computing after which the reactor may serve other requests."""
+"""Rendering time after which to yield to the reactor."""
 REST = 10
-"""After a page was computed, there is a pause of this many times the time that it took. So the page
-uses at most a tenth of the processor, however often it is requested."""
+"""Ratio of cooldown to rendering time. Limits the page to a tenth of a CPU at any request rate."""
 
 
 class SharedPage:
-    """A page that joins all `pieces()`. Requests that arrive together share one computation.
+    """The concatenation of `pieces()`, rendered once for all concurrent requests.
 
-    The computation always begins after the request, so no client gets an old page.
+    Rendering always starts after a request arrives, so results are never stale.
     """
 
     def __init__(self, clock: Any, pieces: Callable[[], Iterable[bytes]]) -> None:
@@ -31,7 +30,6 @@ class SharedPage:
         self._rests_until = 0.0
 
     def get(self) -> Deferred[bytes]:
-        """Return a Deferred with the page, computed from now on."""
         asked: Deferred[bytes] = Deferred()
         self._asked.append(asked)
         if not self._busy:
@@ -52,7 +50,7 @@ class SharedPage:
     def _go_on(
         self, left: Iterator[bytes], done: list[bytes], asked: list[Deferred[bytes]], cost: float
     ) -> None:
-        """Compute one slice of the page. At its end, send the page to all that have `asked`."""
+        """Render for one time slice. When the page is complete, fire the Deferreds in `asked`."""
         began = now = self._clock.seconds()
         result: bytes | Failure
         try:

@@ -1,9 +1,4 @@
-"""An HTTP server that offers several APIs on one port.
-
-    site(*apps, reactor=reactor, wall_clock=time.time, body_limit=limit)
-
-Each API is a Klein app, made with `ApiRoutes`. Their routes are joined into one map.
-"""
+"""An HTTP server that serves several Klein apps (`ApiRoutes`) on one port."""
 
 from __future__ import annotations
 
@@ -29,13 +24,13 @@ __all__ = ["ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "s
 
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Site(Port, ServerFactory):
-    """A factory that makes a `Channel` for each connection to a port. `site` makes one."""
+    """The protocol factory of an HTTP port. Create it with `site`."""
 
     router: Router
     audit: Audit | None = None
 
     front: Callable[[Request], None] | None = None
-    """Gets each request in place of the router, and may let another process serve it."""
+    """Intercepts requests before the router, for example to forward them to another process."""
 
     noisy = False
 
@@ -62,7 +57,6 @@ class Site(Port, ServerFactory):
             channel.close_when_done()
 
     def abort(self) -> None:
-        """Break off all connections at once."""
         for channel in list(self.connections.open):
             channel.abort()
 
@@ -78,8 +72,8 @@ def site(
 ) -> Site:
     """Return a factory that serves `apps` on one port. `settings` are fields of `Site` and `Port`.
 
-    Without a `gate`, everybody may use every route. Without `budget` and `connections`, the
-    port has limits of its own. Without `pauses`, every request counts as fresh.
+    By default, there is no authorization or pause detection, and the port has its own memory and
+    connection limits.
     """
     return Site(
         router=Router(apps, gate),

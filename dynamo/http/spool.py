@@ -1,10 +1,7 @@
-"""A temporary file for the bytes of uploads whose clients have stopped sending.
+"""Spills the partial chunks of stalled uploads to a temporary file, to free memory.
 
-An upload is stored in whole chunks. If its client stops in the middle of one, the node would hold
-that part in memory until the client goes on or times out. With many such clients it waits here.
-
-The file has no name, so it ends with the process. Its content is encrypted under keys that only the
-process has, because an upload may be one that must not lie on a disk in plain.
+The file is unlinked, so it disappears with the process. It is encrypted with in-memory keys,
+because an upload may require encryption at rest.
 """
 
 from __future__ import annotations
@@ -28,31 +25,28 @@ from dynamo.runtime.worker_threads import Run
 T = TypeVar("T")
 
 SLOT_BYTES = LARGE_READ
-"""Bytes that one upload can have in the file."""
+"""Maximum bytes spilled per upload."""
 
 SLOTS_MAX = 1024
-"""Uploads that can wait in the file. Further ones stay in memory."""
+"""Maximum number of spilled uploads. Any more stay in memory."""
 
 KEY_BYTES = 32
 
 
 @attrs.define(eq=False)
 class Slot:
-    """The place of one upload's bytes in the file."""
+    """The region of the spool file that holds one upload's data."""
 
     number: int
     key: bytes
     size: int = 0
     digest: bytes = b""
     users: int = 1
-    """The upload and the thread, as far as they still use the place."""
+    """Reference count: the upload, plus any I/O in flight."""
 
 
 class Spool:
-    """The temporary file of a node, in `folder`. `in_thread` runs calls in another thread.
-
-    `spare` bytes of the disk stay free.
-    """
+    """A spool file in `folder` that leaves `spare` bytes of the disk free. I/O runs `in_thread`."""
 
     def __init__(
         self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes], spare: int = 0
@@ -60,14 +54,12 @@ class Spool:
         self._folder, self._in_thread, self._random_bytes = folder, in_thread, random_bytes
         self._file: IO[bytes] | None = None
         self._spare = spare
-        # The first slot is taken first, because some file systems fill the holes of a file.
+        # Allocate low offsets first, because some file systems lack sparse files.
         self._free = list(reversed(range(SLOTS_MAX)))
 
     async def put(self, pieces: Sequence[bytes]) -> Slot | None:
-        """Write bytes to the file. Return None if it has no room, or if the disk fails.
-
-        The caller must `free` the slot.
-        """
+        """Write to a new slot, which the caller must `free`. Return None if full or on I/O
+        errors."""
         assert sum(map(len, pieces)) <= SLOT_BYTES
         if not self._free:
             return None
@@ -87,30 +79,30 @@ class Spool:
         file = await self._in_thread(lambda: tempfile.TemporaryFile(dir=self._folder))  # noqa: SIM115
         if self._file is None:
             self._file = file
-        else:  # Another upload was faster.
+        else:  # Another upload opened the file concurrently.
             self._in_thread(file.close).addErrback(lambda _: None)
 
     async def read(self, slot: Slot) -> bytes:
-        """Return the bytes of a slot. Raise `Overloaded` if the disk has lost them."""
+        """Read a slot. Raise `Overloaded` if its data is unreadable or corrupt."""
         data = await self._run(slot, lambda file: _read(file, slot))
         if data is None:
             raise Overloaded("memory for bodies")
         return data
 
     def free(self, slot: Slot) -> None:
-        """Give a slot back. With the last one, the disk gets its room back."""
+        """Release a slot. The file is deleted when no slot is in use."""
         slot.users -= 1
         if slot.users:
             return
         self._free.append(slot.number)
         if len(self._free) == SLOTS_MAX and self._file is not None:
             file, self._file = self._file, None
-            self._in_thread(file.close).addErrback(lambda _: None)  # Nobody needs its content.
+            self._in_thread(file.close).addErrback(lambda _: None)
 
     def _run(self, slot: Slot, call: Callable[[int], T]) -> Deferred[T]:
-        """Run a call with the file's descriptor. The slot stays in use until the call has ended.
+        """Run `call(fd)` in a thread, holding the slot until it returns, even if cancelled.
 
-        That holds also if the result is cancelled. Otherwise a late write could hit another upload.
+        Otherwise a late write could overwrite another upload's data.
         """
         assert self._file is not None
         file = self._file.fileno()

@@ -1,13 +1,13 @@
-"""TLS between a TCP connection and a protocol, for the server and for connections to peers.
+"""A TLS transport for the server and for outgoing peer connections.
 
-Twisted's `TLSMemoryBIOProtocol` passes each record of 16 KiB through all layers by itself, and lets
-each write wait for two turns of the reactor. This layer moves bytes in large steps, and at once:
+Twisted's `TLSMemoryBIOProtocol` processes each 16 KiB record separately, and delays each write by
+two reactor iterations. This transport batches records and writes immediately:
 
-- All that one read of the socket brings is handed to the protocol in one call.
-- A write is encrypted and sent step by step, as far as the kernel takes it. The rest stays plain
-  until there is room. So a chunk that goes to several peers is in memory only once.
+- All plaintext from one socket read is delivered in one call.
+- Writes are encrypted only as fast as the socket accepts them, so a chunk sent to several peers is
+  held in memory only once.
 
-OpenSSL does the handshake and all checks, by the settings of the `SSL.Connection` that it is given.
+OpenSSL performs the handshake and all verification, as configured in the given `SSL.Connection`.
 """
 
 from __future__ import annotations
@@ -35,37 +35,37 @@ from zope.interface import alsoProvides, implementer
 from dynamo.runtime.direct_write import DirectWriter
 
 RECORD_BYTES = 16 * 1024
-"""Bytes of the largest record (RFC 8446 §5.1). OpenSSL decrypts one in each call."""
+"""Maximum TLS record size (RFC 8446 §5.1). OpenSSL decrypts one record per call."""
 
 STEP_BYTES = 64 * 1024
-"""Bytes that OpenSSL is given at once. For each direction, it keeps a buffer of the largest size
-that it was given, and nobody counts that."""
+"""Maximum bytes per OpenSSL call. Bounds OpenSSL's buffers, which never shrink and are not charged
+to the memory budget."""
 
 SEND_BYTES = 256 * 1024
-"""Bytes that are encrypted for one system call. They still fit into the processor's cache."""
+"""Bytes encrypted per system call; small enough for the CPU cache."""
 
 _OUTPUT_BYTES = STEP_BYTES + 4096
-"""Room for one encrypted step, with the heads and tags of its records."""
+"""Ciphertext size for `STEP_BYTES` of plaintext, including record headers and tags."""
 
 _DATA_HEAD = b"\x17\x03\x03"
 _HEAD_BYTES = 5
-"""A record of application data begins with these bytes, and two for its length (RFC 8446 §5.1)."""
+"""The header of an application data record: this prefix and a two-byte length (RFC 8446 §5.1)."""
 
 _PARTIAL_WRITES = 1
 """OpenSSL's `SSL_MODE_ENABLE_PARTIAL_WRITE`, for which pyOpenSSL has no name."""
 
 
 def encrypt_in_steps(context: SSL.Context) -> None:
-    """Let OpenSSL encrypt a whole step in one call. By default it returns after each record."""
+    """Disable partial writes, so that OpenSSL encrypts several records per call."""
     context.clear_mode(_PARTIAL_WRITES)
 
 
 @implementer(ITransport, IConsumer, IPushProducer)
 class TlsTransport(Protocol):
-    """The transport of `protocol`, and the protocol of a TCP connection.
+    """The TLS layer between a TCP connection and `protocol`.
 
-    `tls` has no socket, and is set to accept or to connect. If it refuses the other side or its
-    bytes, the connection ends, and `protocol` gets the `SSL.Error` as the reason.
+    `tls` must use memory BIOs and be in the accept or connect state. A TLS error closes the
+    connection, and `protocol` receives the `SSL.Error` as the reason.
     """
 
     transport: Any
@@ -75,15 +75,15 @@ class TlsTransport(Protocol):
         self._writer: DirectWriter | None = None
         """None if the transport below has no socket, as in the simulator."""
         self._unsent: deque[bytes | memoryview] = deque()
-        """Plain bytes that wait for the end of the handshake, or for room in the kernel."""
+        """Plaintext waiting for the handshake or for socket buffer space."""
         self._is_established = False
         self._is_full = False
-        """True while the kernel takes no more bytes."""
+        """True while the socket's send buffer is full."""
         self._producer: IPushProducer | None = None
         self.disconnecting = False
         """True if no more bytes are accepted from either side."""
         self._is_closed = False
-        """True if nothing more is sent either."""
+        """True once sending has stopped."""
         self._is_half_closed = False
         """True if the other side has sent close_notify, and may still read."""
         self._error: Failure | None = None
@@ -102,24 +102,24 @@ class TlsTransport(Protocol):
             self._receive(data)
 
     def readConnectionLost(self) -> None:
-        """Ignore the FIN that follows close_notify. The protocol has been told already."""
+        """Ignore the FIN after close_notify; the protocol has already been notified."""
 
     def writeConnectionLost(self) -> None:
-        """Do nothing, because this layer never closes only its own direction."""
+        """Do nothing: this transport never initiates a half-close."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._error is not None:
             reason = self._error
         elif reason.check(ConnectionDone) and not (self.disconnecting or self._is_half_closed):
-            # Without a goodbye in TLS, anybody on the network may have cut the connection.
+            # A FIN without close_notify may be a truncation attack.
             reason = Failure(ConnectionLost())
         self._stop_sending()
         protocol, self._producer = self._protocol, None
-        del self._protocol, self._tls  # Otherwise they would wait for the garbage collector.
+        del self._protocol, self._tls  # Break reference cycles.
         protocol.connectionLost(reason)
 
     def _receive(self, data: bytes) -> None:
-        """Hand the content of all complete records to the protocol. Then act on the others."""
+        """Deliver the plaintext of all complete records, then handle TLS alerts and errors."""
         records: list[bytes] = []
         is_over = is_done = False
         try:
@@ -157,16 +157,16 @@ class TlsTransport(Protocol):
             self.loseConnection()
             return
         self._is_half_closed = True
-        # Only from now on: a FIN without close_notify may be forged, and ends the connection.
+        # Allow half-close only now: a FIN without close_notify may be forged.
         alsoProvides(self, IHalfCloseableProtocol)
         protocol.readConnectionLost()
         self._flush()
 
     def _decrypt_one(self, data: bytes, records: list[bytes]) -> bool:
-        """Add the content of one record. Return False if the record was a message of TLS itself.
+        """Decrypt a single record into `records`. Return False if it was a TLS control message.
 
-        A small request is one record. `_decrypt` would ask for a second one, and `_take_output` for
-        an answer of TLS. Each refusal is an exception, which costs more than the record.
+        This fast path for small requests avoids two `WantReadError`s, which each cost more than
+        decrypting the record.
         """
         self._tls.bio_write(data)
         try:
@@ -176,7 +176,7 @@ class TlsTransport(Protocol):
         return True
 
     def _decrypt(self, data: bytes | memoryview, records: list[bytes]) -> None:
-        """Go on with the handshake, and add the content of the complete records to `records`."""
+        """Advance the handshake, and append the plaintext of complete records to `records`."""
         tls = self._tls
         if data:
             tls.bio_write(data)
@@ -192,19 +192,17 @@ class TlsTransport(Protocol):
     # Sending.
 
     def write(self, data: bytes) -> None:
-        """Send bytes, at once if possible."""
         if data and not self.disconnecting:
             self._unsent.append(data)
             self._flush()
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
-        """Send several pieces without joining them."""
         if not self.disconnecting:
             self._unsent.extend(filter(None, data))
             self._flush()
 
     def _flush(self) -> None:
-        """Send what waits, until the kernel takes no more. If that was all, end a closing."""
+        """Send queued data until the socket is full. Complete a pending close once all is sent."""
         try:
             while self._unsent and self._is_established and not self._is_full:
                 if not self._send(self._encrypt()):
@@ -216,7 +214,7 @@ class TlsTransport(Protocol):
             self._close()
 
     def _encrypt(self) -> list[bytes]:
-        """Encrypt about `SEND_BYTES` of the bytes that wait, and return their records."""
+        """Encrypt about `SEND_BYTES` of queued plaintext, and return the records."""
         unsent, size = self._unsent, 0
         output: list[bytes] = []
         while unsent and size < SEND_BYTES:
@@ -224,7 +222,7 @@ class TlsTransport(Protocol):
             try:
                 taken = self._tls.send(memoryview(data)[:STEP_BYTES])
             except SSL.WantReadError:
-                break  # The other side is in the middle of a new handshake.
+                break  # The peer is renegotiating.
             if taken < len(data):
                 unsent[0] = memoryview(data)[taken:]
             else:
@@ -232,11 +230,11 @@ class TlsTransport(Protocol):
             size += taken
             output.append(self._tls.bio_read(_OUTPUT_BYTES))
             if len(output[-1]) == _OUTPUT_BYTES:
-                output += self._take_output()  # The other side has asked for small records.
+                output += self._take_output()  # The peer negotiated small records.
         return output
 
     def _take_output(self) -> list[bytes]:
-        """Return all that OpenSSL wants to send, such as a part of the handshake."""
+        """Return OpenSSL's pending output, such as handshake messages."""
         output = []
         try:
             while True:
@@ -257,14 +255,14 @@ class TlsTransport(Protocol):
         return True
 
     def _send_on(self) -> None:
-        """Go on, because the kernel has taken all that was encrypted."""
+        """Resume sending after the write buffer has drained."""
         self._is_full = False
         self._flush()
         if self._producer is not None and not (self._is_full or self.disconnecting):
             self._producer.resumeProducing()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Pause a push producer while the kernel takes no more bytes."""
+        """Register a push producer, which is paused while the socket is full."""
         assert streaming, "only push producers are supported"
         if self._writer is None:
             self.transport.registerProducer(producer, True)
@@ -276,25 +274,21 @@ class TlsTransport(Protocol):
         if self._writer is None:
             self.transport.unregisterProducer()
 
-    # The end of the connection.
+    # Closing.
 
     def loseConnection(self) -> None:
-        """Close the connection after everything that was written has been sent.
-
-        This does not wait until the other side says goodbye as well, because many clients never do.
-        """
+        """Flush and close, without awaiting the peer's close_notify, which many clients omit."""
         self.disconnecting = True
         if not self._is_established:
             self._unsent.clear()
         self._flush()
 
     def abortConnection(self) -> None:
-        """Break off the connection without sending the rest."""
         self._stop_sending()
         self.transport.abortConnection()
 
     def _close(self) -> None:
-        """Say goodbye, or tell the other side of the error. Then close the TCP connection."""
+        """Send close_notify or an error alert, then close the TCP connection."""
         if self._is_closed:
             return
         self._stop_sending()
@@ -308,7 +302,7 @@ class TlsTransport(Protocol):
         self.disconnecting = self._is_closed = True
         self._unsent.clear()
 
-    # The TCP connection does the rest.
+    # Delegated to the TCP transport.
 
     def pauseProducing(self) -> None:
         self.transport.pauseProducing()
@@ -335,5 +329,5 @@ def _is_one_record(data: bytes) -> bool:
 
 
 def tcp_below(transport: Any) -> Any:
-    """Return the transport of the TCP connection, which is `transport` itself without TLS."""
+    """Return the underlying TCP transport, unwrapping TLS if present."""
     return transport.transport if isinstance(transport, TlsTransport) else transport

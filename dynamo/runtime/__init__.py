@@ -1,1 +1,1 @@
-"""Tools for any server on a reactor: threads, a budget of memory, and checks for stalls."""
+"""General server utilities: worker threads, memory budgets, timers, stall detection, file I/O."""

@@ -1,4 +1,4 @@
-"""The time for which this process has run, and has waited for a processor, as the system tells."""
+"""Reads this process's CPU time, run queue delay and cgroup throttling."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from typing import NamedTuple
 
 _SCHEDULER = Path("/proc/thread-self/schedstat")
 _THROTTLED = {"throttled_usec": 1e-6, "throttled_time": 1e-9}
-"""The lines of `cpu.stat` in both versions of control groups, with the seconds of their units."""
+"""The `cpu.stat` keys of cgroup v2 and v1, with their units in seconds."""
 
 
 class ProcessorTimes(NamedTuple):
-    """Seconds since some moment. What the system does not tell stays 0."""
+    """Cumulative CPU counters in seconds. Those that the OS does not provide are 0."""
 
     used: float = 0.0
     queued: float = 0.0
-    """The calling thread was ready to run, and all processors had other work."""
+    """Time that the calling thread spent in the run queue."""
 
     throttled: float = 0.0
-    """A control group had used up its limit, such as that of a container."""
+    """Time spent throttled by a cgroup CPU quota."""
 
 
 def read_processor_times(limited_groups: Sequence[Path]) -> ProcessorTimes:
-    """Return the present times. `limited_groups` are the control groups that have a limit."""
+    """Read the CPU counters. `limited_groups` are the cgroups that have a CPU quota."""
     queued = throttled = 0.0
     with suppress(OSError, ValueError, IndexError):
         queued = int(_SCHEDULER.read_bytes().split()[1]) / 1e9

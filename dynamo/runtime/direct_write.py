@@ -1,7 +1,7 @@
-"""Writes to a TCP connection without a detour through the reactor.
+"""Writes to a TCP socket immediately, without waiting for the reactor.
 
-Twisted's `write` waits until the reactor reports that the socket is writable. That costs two system
-calls and one event of the reactor, although a socket nearly always has room for a small message.
+Twisted's `write` first waits for writability, which costs two system calls and a reactor event,
+although a small message nearly always fits into the socket buffer.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from zope.interface import implementer
 
 @implementer(IPullProducer)
 class DirectWriter:
-    """The only writer of `connection`. It leaves to Twisted what the kernel does not take at once.
+    """Writes directly to a socket, and passes any remainder to Twisted's write buffer.
 
-    Until Twisted has sent that rest, later bytes queue behind it. Meanwhile this is the pull
-    producer of the connection, because Twisted tells such a producer when its queue is empty.
+    Later writes queue behind the remainder. This object registers as a pull producer to learn when
+    the buffer has drained. It must be the connection's only writer.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -34,15 +34,12 @@ class DirectWriter:
         return bool(connection.connected) and not (self._is_queueing or connection.disconnecting)
 
     def write(self, data: bytes, on_drained: Callable[[], None] | None = None) -> int:
-        """Write bytes, and return how many of them wait in Twisted's queue.
-
-        If any do, `on_drained` is called when the queue is empty.
-        """
+        """Write and return the number of bytes buffered. If any, call `on_drained` once sent."""
         if self.is_drained:
             sent = self._connection.writeSomeData(data)
             if sent == len(data):
                 return 0
-            # Otherwise it is an error, which Twisted will meet again and report.
+            # A non-integer is an error, which Twisted's own write will report.
             if isinstance(sent, int):
                 data = data[sent:]
         return self._queue([data], on_drained)
@@ -50,12 +47,12 @@ class DirectWriter:
     def write_all(
         self, pieces: Sequence[bytes], on_drained: Callable[[], None] | None = None
     ) -> int:
-        """Write a few pieces like `write`, in one system call and without joining them."""
+        """Like `write`, but for several buffers in one vectored system call."""
         if len(pieces) == 1:
             return self.write(pieces[0], on_drained)
         sent, rest = 0, []
         if self.is_drained:
-            with suppress(OSError):  # Twisted will meet it again and report it.
+            with suppress(OSError):  # Twisted's own write will report the error.
                 sent = self._connection.getHandle().sendmsg(pieces)
         for piece in pieces:
             if sent < len(piece):
@@ -64,7 +61,7 @@ class DirectWriter:
         return self._queue(rest, on_drained) if rest else 0
 
     def _queue(self, rest: list[bytes], on_drained: Callable[[], None] | None) -> int:
-        """Leave bytes to Twisted, and return their number."""
+        """Append to Twisted's write buffer, and return the number of bytes added."""
         if self.is_drained:
             self._connection.registerProducer(self, streaming=False)
             self._is_queueing = True
@@ -73,7 +70,7 @@ class DirectWriter:
         return sum(map(len, rest))
 
     def resumeProducing(self) -> None:
-        """Write directly again. Twisted also calls this when it registers the producer."""
+        """Resume direct writes. Twisted also calls this when it registers the producer."""
         if self._is_queueing:
             self._is_queueing = False
             self._connection.unregisterProducer()
@@ -82,5 +79,5 @@ class DirectWriter:
                 on_drained()
 
     def stopProducing(self) -> None:
-        """Forget the caller, which hears of the end of the connection as its protocol."""
+        """Drop the callback; the protocol is notified through `connectionLost`."""
         self._on_drained = None

@@ -1,6 +1,6 @@
-"""A folder of small files that only grow, such as the parts of a log.
+"""A directory of small append-only files, such as log segments.
 
-The methods block, and may be called from any thread. They raise `OSError`.
+The methods block, may be called from any thread, and raise `OSError`.
 """
 
 from __future__ import annotations
@@ -15,27 +15,25 @@ import attrs
 
 
 class Folder(Protocol):
-    """Files by their names."""
-
     def sizes(self) -> dict[str, int]:
-        """Return the bytes of each file."""
+        """Return each file's size in bytes, by name."""
 
     def read(self, name: str, start: int = 0) -> bytes:
-        """Return a file from the byte `start` on, b"" if it is gone."""
+        """Read a file from offset `start`. Return b"" if it does not exist."""
 
     def append(self, name: str, data: bytes) -> None:
-        """Add bytes to a file, which is made if necessary. They are not synced."""
+        """Append to a file without syncing, creating it if necessary."""
 
     def remove(self, name: str) -> None:
-        """Delete a file, if it is there."""
+        """Delete a file if it exists."""
 
     def free_bytes(self) -> int:
-        """Return the room that is left on the disk."""
+        """Return the free space on the disk."""
 
 
 @attrs.frozen
 class DiskFolder:
-    """The folder `path`, which is made with its first file. Only this user can read it."""
+    """A directory that is created on first write, readable only by its owner."""
 
     path: Path
 
@@ -68,7 +66,7 @@ class DiskFolder:
 
 @attrs.define(eq=False)
 class MemoryFolder:
-    """A folder for tests and the simulator."""
+    """An in-memory `Folder` for tests and the simulator."""
 
     files: dict[str, bytes] = attrs.field(factory=dict)
     free: int = 1 << 40

@@ -1,20 +1,16 @@
-"""A limit on the memory that request and response bodies take, shared by all requests.
+"""A shared limit on the memory held by request and response bodies.
 
-The number of requests has no limit, so a limit for each of them would not protect the node. Memory
-is accounted for in two ways:
+The number of requests is unbounded, so a per-request limit would not protect the node.
 
-- A stream, such as a large upload, *takes* memory for its next chunk before it reads or fetches the
-  chunk. If there is none, the stream waits. The chunks that it still holds are on their way to
-  other nodes, or can be taken back. So two streams never wait for each other.
-- Bytes that have already arrived, such as small bodies, are *added* without waiting. A part of the
-  budget is reserved for them. If that is used up too, new requests are refused.
+- A stream, such as a large upload, reserves memory (`take`) before reading each chunk, and waits if
+  none is available. The chunks it already holds are in flight to other nodes or reclaimable, so
+  streams cannot deadlock.
+- Data already received, such as a small body, is charged without waiting (`add`). Part of the
+  budget is reserved for it. When that is exhausted too, new requests are rejected.
 
-While streams wait, the budget takes back chunks that were *lent* because their client is slow. It
-also asks its owner to disconnect clients that stall. A stream that has waited for `patience_s`
-seconds fails with `Overloaded`, which tells the client to try again.
-
-If many streams wait for their clients, those whose clients pause give their memory back before it
-runs short (`watch`).
+While streams wait, the budget reclaims chunks buffered for slow clients (`lend`), and has stalled
+clients disconnected. After `patience_s`, a waiting stream fails with the retryable `Overloaded`.
+When many clients stall, their streams release memory early (`watch`).
 """
 
 from __future__ import annotations
@@ -29,39 +25,38 @@ from dynamo.errors import DynamoError, Overloaded
 from dynamo.runtime.timeline import MEMORY, waiting_for
 
 BYTES = 192 * 1024 * 1024
-"""Size of the budget, unless its owner chooses another."""
+"""Default budget size."""
 PATIENCE_S = 10.0
 """Seconds that a stream waits for memory before it fails."""
 WAITING_MAX = 4096
-"""Streams that may wait for memory at the same time."""
+"""Maximum number of streams waiting for memory."""
 STREAMS_PART = 0.75
-"""The part of the budget that streams may take. The rest is for bytes that cannot wait."""
+"""Fraction of the budget available to streams. The rest is for data already received."""
 
 SPARE_PART = 0.5
-"""Other work may use the memory of a budget until this part of it is in use."""
+"""Optional work may borrow memory while usage is below this fraction of the budget."""
 
 FREE_EVERY_S = 0.02
 """Seconds between two attempts to free memory while streams wait."""
 
 LENT_S = 0.05
-"""Seconds for which a lent chunk is not taken back, because its client will soon need it again."""
+"""Grace period before a buffered chunk is reclaimed, since its client may need it soon."""
 
 HARSH_S = 1.0
 """Seconds of waiting after which slow clients are disconnected too, not only stalled ones."""
 
 
 PAUSE_S = 0.5
-"""Seconds without progress after which a client counts as pausing."""
+"""Time without progress after which a client counts as stalled."""
 
 WATCHED_MIN = 4
-"""Streams that keep their memory while their clients pause. Only with more it is worth the work."""
+"""Stalled streams release their memory only if more than this many are waiting for clients."""
 
 
 def drop_frames(error: BaseException | None) -> None:
-    """Remove the tracebacks of an expected error and of its causes.
+    """Clear the tracebacks of an expected error and its causes.
 
-    Their frames may hold a chunk. It would stay in memory as long as the error, which is often
-    part of a cycle, and so waits for the garbage collector.
+    Their frames may reference a chunk, which a reference cycle would retain until the next GC.
     """
     causes: list[BaseException | None] = [error] if isinstance(error, DynamoError) else []
     for cause in causes:
@@ -71,7 +66,7 @@ def drop_frames(error: BaseException | None) -> None:
 
 
 class MemoryLease:
-    """A number of bytes taken from a budget. Calling `free` again has no effect."""
+    """Bytes reserved from a budget. `free` is idempotent."""
 
     __slots__ = ("_budget", "_size")
 
@@ -85,14 +80,13 @@ class MemoryLease:
         return self._budget.streams_waiting > 0
 
     def __enter__(self) -> None:
-        """Keep the bytes until the end of a `with` block."""
+        """Hold the lease for the duration of a `with` block."""
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         drop_frames(error)
         self.free()
 
     def free(self) -> None:
-        """Give the bytes back to the budget."""
         size, self._size = self._size, 0
         if size:
             self._budget.add(-size)
@@ -108,14 +102,14 @@ class MemoryBudget:
         self.used = 0
         self.refused = 0
         self.after_pauses: Callable[[], object] = lambda: None
-        """Called a moment after streams have given memory back because their clients pause."""
+        """Called shortly after stalled streams have released memory."""
         self._for_streams = int(limit * STREAMS_PART)
         self._clock = clock
         self._patience_s = patience_s
         self._waiting: OrderedDict[Deferred[None], int] = OrderedDict()
-        """The streams that wait for memory, the oldest first, and how many bytes each wants."""
+        """Waiting streams, oldest first, with the bytes that each requested."""
         self._wanted = 0
-        """The sum of these bytes. Thousands of streams may wait, so it is not computed anew."""
+        """Running total of `_waiting`, which may have thousands of entries."""
         self._freeing: IDelayedCall | None = None
         self._relievers: list[Callable[[int, bool], None]] = []
         self._lent: dict[Callable[[], None], float] = {}
@@ -127,12 +121,11 @@ class MemoryBudget:
 
     @property
     def is_full(self) -> bool:
-        """Return True if even small bodies have to be refused."""
+        """True if the budget is exceeded, so that even small requests must be rejected."""
         return self.used > self.limit
 
     @property
     def streams_waiting(self) -> int:
-        """Return the number of streams that wait for memory."""
         return len(self._waiting)
 
     def add_reliever(self, relieve: Callable[[int, bool], None]) -> None:
@@ -143,7 +136,7 @@ class MemoryBudget:
         self._relievers.append(relieve)
 
     def add(self, size: int) -> None:
-        """Count bytes that have already arrived. A negative `size` gives bytes back."""
+        """Charge `size` bytes without waiting, or release them if negative."""
         self.used += size
         if size < 0:
             if self._waiting:
@@ -152,29 +145,29 @@ class MemoryBudget:
             self._free_memory_soon(0.0)
 
     def hold(self, size: int) -> MemoryLease:
-        """Count bytes that have already arrived, and return a lease that gives them back."""
+        """Charge `size` bytes without waiting, and return a lease for them."""
         self.add(size)
         return MemoryLease(self, size)
 
     def lend(self, drop: Callable[[], None]) -> None:
-        """Allow the budget to take memory back by calling `drop`, until `recall(drop)`."""
+        """Register `drop` as a callback that reclaims memory under pressure, until
+        `recall(drop)`."""
         self._lent[drop] = self._clock.seconds()
 
     def recall(self, drop: Callable[[], None]) -> None:
-        """Stop lending. If `drop` was called already, this has no effect."""
+        """Unregister a callback passed to `lend`, if still registered."""
         self._lent.pop(drop, None)
 
     def watch(self, paused: Callable[[], bool], seconds: float = PAUSE_S) -> None:
-        """Call `paused` once if a stream waits so long for its client, and many others wait too.
+        """Call `paused` once after `seconds`, provided that many streams are waiting for clients.
 
-        It returns True if it gives memory back.
+        The callback returns True if it releases memory.
         """
         self._watched[paused] = self._clock.seconds() + seconds
         if self._looking is None and len(self._watched) > WATCHED_MIN:
             self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
 
     def unwatch(self, paused: Callable[[], bool]) -> None:
-        """End a `watch`, because the client has gone on."""
         self._watched.pop(paused, None)
 
     def _look_for_pauses(self) -> None:
@@ -190,8 +183,8 @@ class MemoryBudget:
             self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
 
     def try_take(self, size: int) -> MemoryLease | None:
-        """Take memory for a stream. Return None if there is none, or if other streams wait for
-        it."""
+        """Reserve memory without waiting. Return None if unavailable or other streams are
+        queued."""
         size = min(size, self._for_streams)
         if self._waiting or self.used + size > self._for_streams:
             return None
@@ -199,12 +192,11 @@ class MemoryBudget:
         return MemoryLease(self, size)
 
     def try_spare(self, size: int) -> MemoryLease | None:
-        """Take memory for work that can do without it. Return None unless plenty is left."""
+        """Reserve memory for optional work. Return None if usage would exceed `SPARE_PART`."""
         return self.try_take(size) if self.used + size <= self.limit * SPARE_PART else None
 
     async def take(self, size: int) -> MemoryLease:
-        """Take memory for a stream, and wait for it if necessary. Raises `Overloaded` in the
-        end."""
+        """Reserve memory, waiting if necessary. Raise `Overloaded` on timeout or a full queue."""
         room = self.try_take(size)
         if room is not None:
             return room
@@ -229,10 +221,10 @@ class MemoryBudget:
         return MemoryLease(self, size)
 
     def _admit(self) -> None:
-        """Let waiting streams go on as far as there is memory.
+        """Grant available memory to waiting streams.
 
-        The oldest and the newest take turns. So a long queue of clients that never send anything
-        does not keep a new client waiting.
+        Alternates between oldest and newest, so a backlog of stalled clients cannot starve new
+        ones.
         """
         while self._waiting:
             line = reversed(self._waiting) if self._last_first else iter(self._waiting)
@@ -247,18 +239,18 @@ class MemoryBudget:
             admitted.callback(None)
 
     def _free_memory_soon(self, seconds: float) -> None:
-        """Start to free memory in so many seconds, unless that is under way."""
+        """Schedule memory reclamation, unless it is already scheduled."""
         if self._freeing is None:
             self._freeing_since = self._clock.seconds()
             self._freeing = self._clock.callLater(seconds, self._free_memory)
 
     def _missing(self) -> int:
-        """Return the bytes that waiting streams lack. If none waits, return those above the
+        """Return the bytes needed to admit all waiting streams or, if none, to get under the
         limit."""
         return self._wanted + self.used - (self._for_streams if self._wanted else self.limit)
 
     def _free_memory(self) -> None:
-        """Free memory, and repeat that as long as some is missing."""
+        """Reclaim memory, and reschedule while there is still a shortfall."""
         now = self._clock.seconds()
         for drop, since in list(self._lent.items()):
             if since > now - LENT_S or self._missing() <= 0:
@@ -275,10 +267,10 @@ class MemoryBudget:
 
 
 class ReservedBudget(MemoryBudget):
-    """Memory for work that no client may hold up. It also uses what `neighbour` can spare.
+    """A budget for internal work that clients must not starve. It can borrow from `neighbour`.
 
-    Only streams use it. Take all that a step needs at once, and nothing more until it is freed. A
-    step that needs more than `limit` bytes runs alone.
+    To avoid deadlock, reserve all memory for a step in one `take`, and free it before the next. A
+    step larger than `limit` runs alone.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Waits for several Deferreds or coroutines at once, and leaves none of them running."""
+"""Runs Deferreds or coroutines concurrently, and waits for all of them even if one fails."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ async def all_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> l
 
 
 async def results_in_batches(work: Iterable[Coroutine[Any, Any, T]], at_once: int = 64) -> list[T]:
-    """Do what `all_results` does for `at_once` coroutines at a time. An error ends the work."""
+    """Run coroutines in concurrent batches of `at_once`. Stop after the first batch with an
+    error."""
     waiting, results = iter(work), []
     while batch := list(islice(waiting, at_once)):
         results += await all_results(batch)
@@ -31,10 +32,9 @@ async def results_in_batches(work: Iterable[Coroutine[Any, Any, T]], at_once: in
 async def all_outcomes(
     work: Iterable[Deferred[Any] | Coroutine[Any, Any, Any]],
 ) -> list[tuple[bool, Any]]:
-    """Wait until all work has ended. Return True and each result, or False and its `Failure`.
+    """Wait for all work, and return (True, result) or (False, `Failure`) for each item.
 
-    Raise `CancelledError` if a call was cancelled, because then the node stops. `DeferredList`
-    alone would return, and the task would go on.
+    Unlike `DeferredList`, propagate `CancelledError`, so that the caller stops at shutdown.
     """
     outcomes = await _outcomes(work)
     for ok, result in outcomes:

@@ -1,4 +1,4 @@
-"""The open files and the memory that the system gives to this process."""
+"""File descriptor limits and memory allocator tuning."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from twisted.internet.selectreactor import SelectReactor
 from dynamo.log import make_logger
 
 OPEN_FILES = 65_536
-"""Open files that a process asks for if the system sets no limit."""
+"""The file descriptor limit to request if the hard limit is unlimited."""
 
 SELECT_FILES = 1024
-"""Open files that `select` can watch. It is Twisted's default on macOS."""
+"""The descriptor limit of `select`, Twisted's default reactor on macOS."""
 
 HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
-"""Blocks of memory up to this size come from the heap. Larger ones are mapped one by one."""
+"""malloc's mmap threshold: smaller allocations come from the heap."""
 
 KEPT_BYTES = 16 * 1024 * 1024
-"""Free bytes that may stay at the end of the heap."""
+"""malloc's trim threshold: free bytes retained at the top of the heap."""
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
 
@@ -33,13 +33,13 @@ _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _ANONYMOUS = re.compile(
     r"^(\w+)-(\w+) rw-p 0+ 00:00 0 +(?:\[heap\])?\n(?:.*\n)*?Rss: +(\d+) kB", re.MULTILINE
 )
-"""Matches a mapping without a file in `/proc/self/smaps`: start, end, and the KiB in use."""
+"""Matches an anonymous mapping in `/proc/self/smaps`: start, end and RSS in KiB."""
 
 log = make_logger()
 
 
 def raise_open_files() -> int:
-    """Let this process open as many files as the system allows. Return that number."""
+    """Raise the soft limit on open files to the hard limit, and return the result."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else hard
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -47,12 +47,12 @@ def raise_open_files() -> int:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return wanted
         except (ValueError, OSError):
-            pass  # Some systems have a lower limit than they say, so the soft limit stays.
+            pass  # Some systems enforce a lower hard limit than they report.
     return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
 
 
 def limit_open_files(reactor: Any) -> int:
-    """Let this process open as many files as its reactor can watch. Return that number."""
+    """Set the limit on open files to the maximum that the reactor supports, and return it."""
     if not isinstance(reactor, SelectReactor):
         return raise_open_files()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -69,10 +69,10 @@ def limit_open_files(reactor: Any) -> int:
 
 
 def reuse_free_memory() -> None:
-    """Let the memory of one chunk serve the next one.
+    """Tune malloc to reuse chunk-sized buffers.
 
-    By default glibc gives it back to the system, which then has to map and clear it page by page.
-    And each thread would have a heap of its own, whose free memory serves no other.
+    By default, glibc returns them to the OS, which causes page faults on each allocation, and keeps
+    per-thread arenas that cannot share free memory.
     """
     tune = getattr(ctypes.CDLL(None), "mallopt", None)
     if tune is not None:
@@ -82,10 +82,9 @@ def reuse_free_memory() -> None:
 
 
 def use_huge_pages() -> None:
-    """Move the memory that this process uses now into huge pages, if Linux 6.1 or later has them.
+    """Collapse the current heap into transparent huge pages (Linux 6.1 or later).
 
-    A request touches code and objects on hundreds of small pages. After each wait the processor
-    has to look them all up again, which is slow in a virtual machine.
+    A request touches hundreds of small pages, and TLB misses are expensive in virtual machines.
     """
     with suppress(OSError):
         if "[never]" not in _HUGE_PAGES.read_text():
@@ -95,7 +94,7 @@ def use_huge_pages() -> None:
 
 
 def dense_pages(smaps: str) -> list[int]:
-    """Return the addresses of the huge pages that fit into mappings which are mostly in use."""
+    """Return the huge-page-aligned addresses within mappings that are at least half resident."""
     pages: list[int] = []
     for first, last, used_kib in _ANONYMOUS.findall(smaps):
         start, end, size = int(first, 16), int(last, 16), HUGE_PAGE_BYTES
@@ -105,7 +104,7 @@ def dense_pages(smaps: str) -> list[int]:
 
 
 def return_free_memory() -> None:
-    """Give the memory that this process has freed back to the system. glibc would keep it."""
+    """Release free heap memory to the OS with `malloc_trim`."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)

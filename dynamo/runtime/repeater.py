@@ -1,4 +1,4 @@
-"""Runs a coroutine again and again, at the times that it asks for."""
+"""A periodic timer for coroutines."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ from twisted.python.failure import Failure
 from dynamo.log import make_logger
 
 AFTER_FAULT_S = 60.0
-"""Seconds until the next run, if one has raised an error."""
+"""Retry delay after a run raises an exception."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class Repeater:
-    """Unlike Twisted's `LoopingCall`, it lets each run choose the pause, and can be woken."""
+    """Like `LoopingCall`, but each run chooses the next delay, and `wake` can trigger a run
+    early."""
 
     clock: IReactorTime
 
@@ -33,7 +34,7 @@ class Repeater:
     _is_stopped: bool = False
 
     def wake(self, after_s: float = 0.0) -> None:
-        """Run in so many seconds. If a run is under way, the next one follows it at once."""
+        """Schedule a run after `after_s`, or immediately after the run in progress."""
         if self._is_running:
             self._is_woken = True
         elif not self._is_stopped:
@@ -41,7 +42,7 @@ class Repeater:
             self._timer = self.clock.callLater(after_s, self._begin)
 
     def stop(self) -> None:
-        """Begin no more runs."""
+        """Cancel all future runs. A run in progress continues."""
         self._is_stopped = True
         self._cancel()
 

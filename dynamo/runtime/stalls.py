@@ -1,11 +1,8 @@
-"""Finds functions that block the reactor for too long.
+"""Detects functions that block the reactor.
 
-The reactor runs one function at a time. While one of them runs, all clients, peers and timers wait.
-The functions by which work enters a node are `timed`, or measure themselves. Each call that takes
-longer than `LIMIT_S` is counted by its name in the metric `dynamo_long_turns_total`. One that takes
-longer than `LOGGED_S` is logged, at most once a minute.
-
-The watch belongs to the process, as the reactor does. In the simulator nobody starts it.
+Entry points use `@timed` or report their own duration. Calls longer than `LIMIT_S` are counted by
+name in `dynamo_long_turns_total`; those longer than `LOGGED_S` are logged, at most once a minute.
+The monitor is process-wide, and is not started in the simulator.
 """
 
 from __future__ import annotations
@@ -21,34 +18,32 @@ P = ParamSpec("P")
 
 LIMIT_S = 0.010
 LOGGED_S = 0.1
-"""Shorter turns are only counted."""
 
 LOG_EVERY_S = 60.0
 NAMES_MAX = 100
-"""Names that are counted. Further ones are counted together as "others"."""
+"""Maximum number of distinct metric labels. Further names are counted as "others"."""
 
 log = make_logger()
 
 
 class TurnWatch:
-    """A stopwatch for the turns of the reactor."""
+    """Counts and logs calls that block the reactor."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        """The number of long turns, by the name of what ran."""
+        """Number of slow calls by name."""
         self.seconds: Callable[[], float] | None = None
-        """A monotonic clock, None before the start."""
+        """A monotonic clock; None until started."""
         self.name = ""
-        """The name of the present turn, "" outside of a timed function."""
+        """The name of the running timed function, or ""."""
         self._log_from = 0.0
         self._unlogged = 0
 
     def start(self, seconds: Callable[[], float]) -> None:
-        """Begin to measure, with a monotonic clock."""
         self.seconds = seconds
 
     def note(self, name: str, took: float) -> None:
-        """Count a call of `took` seconds if it was long, unless a timed function has made it."""
+        """Record a call of `took` seconds if it was slow and not nested in a timed function."""
         if took <= LIMIT_S or self.seconds is None or self.name:
             return
         counts, now = self.counts, self.seconds()
@@ -71,7 +66,7 @@ watch = TurnWatch()
 
 
 def timed(function: Callable[P, None]) -> Callable[P, None]:
-    """Let `watch` measure each call of a function, unless another timed function makes it."""
+    """Decorate a function to report slow calls. Only the outermost timed call is measured."""
 
     @wraps(function)
     def timed_call(*arguments: P.args, **named: P.kwargs) -> None:
@@ -89,6 +84,6 @@ def timed(function: Callable[P, None]) -> Callable[P, None]:
 
 
 def running(name: str) -> None:
-    """Give the present turn a name that says more than that of the timed function."""
+    """Report the running timed call under a more specific name."""
     if watch.name:
         watch.name = name

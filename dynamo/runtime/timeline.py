@@ -1,11 +1,8 @@
-"""Notes where a client's request spends its time.
+"""Per-request latency breakdown.
 
-The server makes a `Timeline` the `current` one while it starts a handler. Twisted runs a coroutine
-in the context in which it began, so whatever makes the handler wait finds the timeline without an
-argument for it.
-
-Each moment counts for one *place*. If a request waits for several things at once, it counts for the
-wait that ends next. So the times add up to that of the request.
+The router stores a `Timeline` in the context variable `current`, which the handler's coroutines
+inherit. Each interval is charged to one category (`place`): CPU, client, memory or members. With
+concurrent waits, it is charged to the one that ends next, so the parts add up to the total.
 """
 
 from __future__ import annotations
@@ -20,11 +17,11 @@ from twisted.internet.defer import Deferred
 T = TypeVar("T")
 
 WORK = ":work"
-"""The time outside all waits: that of the processor, and of waits without a name."""
+"""CPU time and untracked waits."""
 
 CLIENT = ":client"
 MEMORY = ":memory"
-"""Any other place is the name of a member, or the names of several with spaces between them."""
+"""All other categories are member names, separated by spaces."""
 
 
 class Wait(Protocol):
@@ -32,11 +29,11 @@ class Wait(Protocol):
 
     @property
     def place(self) -> str:
-        """The place for which the time of the wait counts."""
+        """The latency category to which this wait is charged."""
 
 
 class Timeline:
-    """The times of a request that began at `began`, by the monotonic clock `seconds`."""
+    """The latency breakdown of one request. `seconds` is a monotonic clock."""
 
     __slots__ = ("_seconds", "_since", "_spent", "_waits")
 
@@ -46,29 +43,27 @@ class Timeline:
         self._waits: list[Wait] = []
 
     def begin(self, wait: Wait) -> None:
-        """Note that the request waits from now on."""
         if not self._waits:
             self.charge(WORK)
         self._waits.append(wait)
 
     def end(self, wait: Wait) -> None:
-        """Note that a wait is over."""
         self._waits.remove(wait)
         self.charge(wait.place)
 
     def charge(self, place: str) -> None:
-        """Count the time since the last call for `place`."""
+        """Charge the time since the last call to the category `place`."""
         now, spent = self._seconds(), self._spent
         spent[place] = spent.get(place, 0.0) + now - self._since
         self._since = now
 
     @property
     def place(self) -> str:
-        """The place at which the request is now."""
+        """The category of the most recent pending wait, or `WORK`."""
         return self._waits[-1].place if self._waits else WORK
 
     def spent(self) -> dict[str, float]:
-        """Return the seconds for each place up to now."""
+        """Return the seconds spent so far, by category."""
         place = self.place
         return {**self._spent, place: self._spent.get(place, 0.0) + self._seconds() - self._since}
 
@@ -87,7 +82,7 @@ class _NamedWait:
 
 
 def waiting_for(place: str, result: Deferred[T]) -> Deferred[T]:
-    """Return `result`, and count the time until it fires for `place` in the current timeline."""
+    """Return `result`, charging the wait for it to the category `place` of the current request."""
     timeline = current.get()
     if timeline is not None:
         wait = _NamedWait(place, timeline)

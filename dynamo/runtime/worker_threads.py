@@ -1,12 +1,11 @@
-"""Threads that run blocking calls and return their results in the reactor's thread.
+"""A thread pool for blocking calls, with results delivered in the reactor thread.
 
-- A single thread runs its calls strictly one after another. The writer of the store depends on it.
-- If a call raises or its Deferred is cancelled, the others run all the same.
-- The threads start when calls need them, so the process may still fork after creating the object.
-- They are not daemon threads, so the end of the interpreter does not cut off a call.
+- A single-threaded pool runs calls strictly in order; the store's writer relies on this.
+- A failed or cancelled call does not affect the others.
+- Threads start lazily, so the process may still fork after creating the pool.
+- Threads are not daemons, so interpreter exit does not interrupt a call.
 
-It works like `twisted._threads.Team`, but results that come together share one wake-up of the
-reactor.
+Unlike with `twisted._threads.Team`, results that complete together share one reactor wake-up.
 """
 
 from __future__ import annotations
@@ -26,17 +25,17 @@ from dynamo.runtime.stalls import timed
 T = TypeVar("T")
 
 LARGE_BYTES = 128 * 1024
-"""The digests of a piece with at least this many bytes are worth another thread."""
+"""Minimum buffer size for which hashing is offloaded to a thread."""
 
 
 class Run(Protocol):
-    """Runs a blocking call somewhere, and returns a Deferred with its result."""
+    """An executor: runs a blocking call and returns a Deferred with its result."""
 
     def __call__(self, call: Callable[[], T], /) -> Deferred[T]: ...
 
 
 def run_here(call: Callable[[], T], /) -> Deferred[T]:
-    """Run the call at once in the calling thread. This is the `Run` for tests and the simulator."""
+    """Run the call synchronously. This is the executor for tests and the simulator."""
     try:
         return succeed(call())
     except Exception:
@@ -44,7 +43,7 @@ def run_here(call: Callable[[], T], /) -> Deferred[T]:
 
 
 class WorkerThreads:
-    """Up to `count` threads with one queue of calls. The method `run` is a `Run`."""
+    """A pool of up to `count` threads with a shared queue."""
 
     def __init__(self, reactor: Any, name: str = "writer", count: int = 1) -> None:
         self._reactor = reactor
@@ -72,8 +71,7 @@ class WorkerThreads:
         return answer
 
     def stop(self) -> Deferred[None]:
-        """Accept no more calls. The Deferred fires when the queue is empty and the threads have
-        ended."""
+        """Reject new calls. The Deferred fires once the queue is drained and all threads exit."""
         if self._stopped is None:
             self._stopped = Deferred()
             for _ in self._threads:
@@ -94,7 +92,7 @@ class WorkerThreads:
             except BaseException:
                 result = Failure()
             self._ended.append((answer, result))
-            # Otherwise these names would keep the call's data in memory until the next call.
+            # Do not retain the call's data while the thread is idle.
             del item, answer, call, result
             # `_deliver` clears the flag before it reads `_ended`, so it cannot miss this result.
             if not self._waking:
