@@ -1,8 +1,7 @@
-"""The base classes of all messages between nodes, and the lanes in which requests wait.
+"""Base classes of inter-node messages, and the per-peer queues (lanes) that carry requests.
 
-A request says at its class how it travels (`PeerRequest`). `tag` identifies a message in its
-encoding. Tags and the order of fields must never change. docs/internals/protocol.md lists all
-messages.
+`tag` identifies a message type on the wire. Tags and field order must never change.
+docs/internals/protocol.md lists all messages.
 """
 
 from __future__ import annotations
@@ -17,10 +16,7 @@ from dynamo.kernel.wire.protocol import FORWARDED_WRITES
 
 @attrs.frozen(eq=False)
 class Lane:
-    """A kind of work that has its own queue to each peer.
-
-    So a read never waits behind a write that has to reach the disk.
-    """
+    """A request class with its own queue per peer, so that reads do not wait behind disk writes."""
 
     in_flight_max: int
     """The number of batches that may be on their way to a peer at the same time."""
@@ -30,18 +26,16 @@ READS = Lane(1)
 WRITES = Lane(1)
 VOTES = Lane(4)
 RELAYS = Lane(4)
-"""For requests that may take long, because the peer asks others."""
+"""The lane for slow requests that make the peer contact other members."""
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A request or a reply."""
-
     is_retired: ClassVar[bool] = False
-    """True if a later version of the protocol gave the tag another meaning. Such messages need a
-    lane of their own, because a batch cannot mix them with others."""
+    """True if a later protocol version reused the tag. Such messages need their own lane, because a
+    batch cannot mix them with current ones."""
 
     def payload_bytes(self) -> int:
-        """Return about how many bytes of records the message has. This limits its batch."""
+        """Return the approximate payload size, which is used to limit batch size."""
         return 0
 
 
@@ -60,7 +54,7 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     """
 
     reply_type: ClassVar[Any] = PeerReply
-    """The type argument. The transport rejects any other reply, so callers need not check."""
+    """The expected reply class. The transport rejects any other, so callers need not check."""
 
     lane: ClassVar[Lane]
 
@@ -68,17 +62,17 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     """The version of the protocol that introduced the request. Older members are not sent it."""
 
     is_foreground: ClassVar[bool] = False
-    """True if a client waits for it. Background work yields when such requests get slow."""
+    """True if the request serves a client, so that its latency throttles background work."""
 
     needs_same_ring: ClassVar[bool] = False
     """True if the result depends on who owns a key. Both nodes must use compatible layouts."""
 
     is_fenced: ClassVar[bool] = False
-    """True if it carries a record, and so could bring back a deleted file if it arrives very late.
-    It is refused once its sender has abandoned it (`dynamo.kernel.replica.fences`)."""
+    """True if a delayed delivery could resurrect a deleted file. Such a request is rejected once
+    its sender has abandoned it (`dynamo.kernel.replica.fences`)."""
 
     is_idempotent: ClassVar[bool] = True
-    """False if it must not be sent again after a lost connection. It then needs its own lane."""
+    """False if the request must not be retried after a lost connection. It needs its own lane."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -86,7 +80,7 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
             (cls.reply_type,) = get_args(base)
 
     def has_client(self) -> bool:
-        """Return True if a client waits for this very request."""
+        """Return True if this instance serves a client rather than background work."""
         return self.is_foreground
 
 
