@@ -85,7 +85,7 @@ class VersionedBucket:
         limit: int = 1000,
         start_after: tuple[str, str] = ("", ""),
         at: str = "n1",
-        **more: str,
+        **more: Any,
     ) -> VersionPage:
         asked: Any = {"prefix": "", "delimiter": "", **more}
         coordinator = self.cluster.nodes[at].coordinator

@@ -42,7 +42,7 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     for answer in pages(client, folder, deep=deep):
         content = answer.json()
         has_any = bool(content["objects"] or content["prefixes"])
-        if has_any or (session.as_json and not found):
+        if has_any or (session.as_json and not found and not content.get("next")):
             found = found or has_any
             _print_page(session, answer, folder)
     if not found and folder.key:

@@ -103,6 +103,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
             delimiter=delimiter,
             start_after=(key, version_id),
             limit=limit,
+            bounded=True,
             options=STRICT,
         )
     elements = [

@@ -14,7 +14,7 @@ from dynamo.features.versioning.rules.file_versions import (
     null_place,
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery
+from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, BoundedScan, PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -58,6 +58,7 @@ async def list_file_versions(
     start_after: tuple[str, str],
     limit: int,
     options: RequestOptions,
+    bounded: bool = False,
 ) -> VersionPage:
     """Return at most `limit` versions and common prefixes, as `Coordinator.list` does for files.
 
@@ -67,13 +68,13 @@ async def list_file_versions(
     replicas, (key, version_id) = coordinator.replicas, start_after
     found = await replicas.find_bucket(bucket)
     quorum = replicas.quorum_for(found, options, "listing")
-    query, latest = PageQuery(prefix, delimiter, key, limit), latest_null(found.properties)
+    query, latest = PageQuery(prefix, delimiter, key, limit, bounded), latest_null(found.properties)
 
     async def collect(merge: MergedScan) -> VersionPage:
         order = VersionOrder(
             resumed.key, resumed.null, is_latest=resumed.is_latest, latest_null=latest
         )
-        return await _collect(VersionScan(merge, order), query)
+        return await _collect(BoundedScan(merge, query), order, query)
 
     with replicas.in_flight.work():
         resumed = _Resumed(key.encode() + AFTER_COMPANIONS if key else b"")
@@ -118,8 +119,9 @@ async def _resume(
     return _Resumed(record_key(key, version_id).encode(), key, null, is_latest)
 
 
-async def _collect(versions: VersionScan, query: PageQuery) -> VersionPage:
-    prefix, delimiter, start_key, limit = query
+async def _collect(scan: BoundedScan, order: VersionOrder, query: PageQuery) -> VersionPage:
+    prefix, delimiter, start_key, limit, _ = query
+    versions = VersionScan(scan, order)
     found: list[FileVersion] = []
     prefixes: list[str] = []
     last = "", ""
@@ -137,4 +139,5 @@ async def _collect(versions: VersionScan, query: PageQuery) -> VersionPage:
         else:
             found.append(version)
             last = version.key, version.id
-    return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=None)
+    resume = None if scan.resume_after is None else (scan.resume_after, "")
+    return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=resume)

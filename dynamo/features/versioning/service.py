@@ -109,7 +109,9 @@ class VersionedFiles:
     async def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Page:
         async def collect(merge: MergedScan) -> Page:
             order = VersionOrder(latest_null=latest_null(bucket.properties))
-            return await collect_page(_CurrentFiles(VersionScan(merge, order)), query)
+            return await collect_page(
+                merge, query, lambda scan: _CurrentFiles(VersionScan(scan, order))
+            )
 
         after = query.start_after.encode() + AFTER_COMPANIONS if query.start_after else b""
         first = query.first_scan(bucket.bucket_id, after, quorum)

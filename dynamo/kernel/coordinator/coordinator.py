@@ -200,15 +200,19 @@ class Coordinator(BucketOperations):
         start_after: str,
         limit: int,
         options: RequestOptions,
+        bounded: bool = False,
     ) -> Page:
         """Return the keys after `start_after` that begin with `prefix`, as one page.
 
         If there is a `delimiter`, keys that have it after the prefix are grouped into common
         prefixes. `limit` counts files and common prefixes together.
+
+        With `bounded`, a long run of tombstones ends the page early, so it may be short or empty
+        although `Page.next` is set.
         """
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "listing")
-        query = PageQuery(prefix, delimiter, start_after, limit)
+        query = PageQuery(prefix, delimiter, start_after, limit, bounded)
         with self.replicas.in_flight.work():
             return await self.files_of(found, prefix).list(found, query, quorum)
 

@@ -1,8 +1,11 @@
-"""Pages of a listing: the files and common prefixes that a scan of records shows."""
+"""Builds one page of a bucket listing, with files and common prefixes, from a record scan."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple, Protocol
+
+import attrs
 
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import ListEntry, Page
@@ -12,23 +15,27 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Scan
 
 AFTER_COMPANIONS = b"\0\xff"
-"""A file's key followed by these bytes sorts after all companions of the file."""
+"""Appended to a file's key, this sorts after its object versions and multipart upload parts."""
+
+UNLISTED_MAX = 10_000
+"""Tombstones and other unlisted records after which a bounded page ends early."""
 
 
 class PageQuery(NamedTuple):
-    """The page that a client asks for, as described at `Coordinator.list`."""
+    """The parameters of `Coordinator.list`."""
 
     prefix: str
     delimiter: str
     start_after: str
     limit: int
+    bounded: bool = False
 
     def first_scan(self, bucket_id: bytes, after: bytes, quorum: QuorumOptions) -> Scan:
-        """Return the request for the records of this page, which lie behind the key `after`."""
-        prefix, delimiter, start_after, limit = self
+        """Return the first `Scan` request for this page, starting after the record key `after`."""
+        prefix, delimiter, start_after, limit, _ = self
         if start_after and group_of(start_after, prefix, delimiter) == start_after:
-            after = start_after.encode() + AFTER_ALL  # This folder was on the last page.
-        needed = limit + 1  # One more tells if this is the last page.
+            after = start_after.encode() + AFTER_ALL  # The previous page listed this prefix.
+        needed = limit + 1  # The extra entry shows whether the listing is truncated.
         page = 0 if "\0" in prefix else needed
         return Scan(
             bucket_id,
@@ -51,12 +58,56 @@ class RecordScan(Protocol):
         """Skip all keys that begin with `group`."""
 
 
-async def collect_page(records: RecordScan, query: PageQuery) -> Page:
-    """Build a page from the records of files.
+@attrs.define(eq=False)
+class BoundedScan:
+    """A scan that ends early, between two files, if a bounded query has read too many records."""
 
-    Companions of files, which have a NUL in their key, are left out unless the prefix has one.
+    _records: RecordScan
+    _query: PageQuery
+    _count: int = 0
+    _position: bytes = b""
+    """The last file that was read, or its common prefix if the rest of that was skipped."""
+    _is_cut: bool = False
+
+    @property
+    def resume_after(self) -> str | None:
+        """The `start_after` of the next page if the scan ended early, otherwise None."""
+        return self._position.decode() if self._is_cut else None
+
+    async def next(self) -> tuple[bytes, Record] | None:
+        if self._is_cut or (found := await self._records.next()) is None:
+            return None
+        file = found[0].partition(b"\0")[0]
+        self._count += 1
+        if self._count > UNLISTED_MAX + self._query.limit and self._can_end_before(file):
+            self._is_cut = True
+            return None
+        self._position = file
+        return found
+
+    def _can_end_before(self, file: bytes) -> bool:
+        query, last = self._query, self._position.decode()
+        # As `start_after`, a key such as "a/" would skip all keys under that common prefix.
+        is_prefix = group_of(last, query.prefix, query.delimiter) == last
+        has_advanced = query.start_after.encode() < self._position < file
+        return query.bounded and has_advanced and not is_prefix
+
+    def skip(self, group: bytes) -> None:
+        if self._position.startswith(group):
+            self._position = group
+        self._records.skip(group)
+
+
+async def collect_page(
+    scan: RecordScan, query: PageQuery, files_of: Callable[[RecordScan], RecordScan] | None = None
+) -> Page:
+    """Build a page from a scan. `files_of` reduces a versioned bucket's scan to current versions.
+
+    Internal records, which have a NUL in their key, are omitted unless the prefix has one too.
     """
-    prefix, delimiter, _, limit = query
+    bounded = BoundedScan(scan, query)
+    records = bounded if files_of is None else files_of(bounded)
+    prefix, delimiter, _, limit, _ = query
     hidden = "\0" in prefix
     objects: list[ListEntry] = []
     prefixes: list[str] = []
@@ -93,4 +144,4 @@ async def collect_page(records: RecordScan, query: PageQuery) -> Page:
                 )
             )
             last = key
-    return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=None)
+    return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=bounded.resume_after)

@@ -1,24 +1,22 @@
-"""Scans of a bucket: its records in the order of their keys, as listings need them.
+"""Quorum scans of a bucket's records in key order, the basis of listings.
 
-A scan asks enough nodes to get R answers for every partition. Each node returns its keys in order,
-and the results are merged key by key. So a key is listed if a read of it would find the file.
+A scan queries enough nodes to get R responses for every partition and merges their sorted results,
+so a key is listed if a read would find it. A node that still awaits hints counts only together with
+the nodes that store them.
 
-A page has every file that was written before the page was requested and not deleted since, even if
-nodes go down or come back meanwhile. For that, a node that still waits for hints counts only
-together with the nodes that keep them.
+Each node skips the rest of a common prefix after its first live file, and reports the gap
+(`dynamo.kernel.replica.scanning`). If the merge shows that file to be deleted, the gap is fetched.
+No key is merged before every node has reported on it.
 
-For a listing, each node leaves gaps behind the first file of a folder that it knows
-(`dynamo.kernel.replica.scanning`). If the merge confirms the file, the folder is listed and the
-gaps are skipped. If not, they are fetched. So no key is merged before each node has told its copy.
-
-If the record of a key is corrupt on a node, the key is read from its other owners. If they cannot
-tell either, the page shows the key as unreadable, because there may be a file.
+A record that is corrupt on one node is read from its other replicas. If that fails too, the key is
+listed as unreadable.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from math import ceil, sqrt
 from typing import Any, TypeVar
 
 import attrs
@@ -28,6 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator
@@ -39,33 +38,33 @@ from dynamo.kernel.wire import peer_messages
 
 FETCH = 128
 """Keys fetched from a node at a time, after the first request."""
-SPARE = 1.25
-"""A node is first asked for so many times the files of a page that it has on average."""
+MARGIN = 3
+"""Standard deviations added to a member's expected part of a page, so that refetches are rare."""
 MERGED_AT_ONCE = 1024
-"""Keys times nodes that are merged without a pause for other requests."""
+"""Records merged before yielding to the reactor."""
 PATIENCE_S = 2.0
-"""Seconds that a node may take for one fetch before the listing goes on without it."""
+"""Timeout of one fetch, after which the listing restarts without that node."""
 READS_AT_ONCE = 32
-"""Keys with a corrupt record that one listing reads from their other owners at the same time."""
+"""Concurrency of one listing's quorum reads of corrupt records."""
 
 RETRY_S = 0.1
-"""Seconds between two tries if too few nodes can take part."""
+"""Retry interval while too few nodes are available."""
 RETRY_FOR_S = 1.0
-"""Seconds after which a listing gives up if too few nodes answer."""
+"""Time after which a listing fails if too few nodes are available."""
 
 T = TypeVar("T")
 
 
 @attrs.define(eq=False)
 class Scanner:
-    """The part of a node that reads the records of a bucket in order."""
+    """Chooses the nodes for a bucket scan, and restarts the scan when one of them fails."""
 
     view: ClusterView
     clock: IReactorTime
     reader: ReadCoordinator
     """Reads a key whose record is corrupt on one of the nodes."""
-    _covers: dict[object, tuple[str, ...] | None] = attrs.field(factory=dict)
-    """The nodes to ask, by ring, health and options. The choice takes long in a large cluster."""
+    _covers: BoundedMap[object, tuple[str, ...] | None] = attrs.Factory(lambda: BoundedMap(64))
+    """Cached covering sets of nodes, which are expensive to compute in a large cluster."""
 
     async def scan(
         self,
@@ -73,15 +72,15 @@ class Scanner:
         first: peer_messages.Scan,
         use: Callable[[MergedScan], Awaitable[T]],
     ) -> T:
-        """Return the result of `use`, which reads keys in order from enough nodes.
+        """Start a merged scan with the request `first`, and return `use(scan)`.
 
-        `first` asks for the first keys. If a node fails, all begins again with other nodes. If too
-        few owners can read a key, its record is `UNREADABLE`. Raises `QuorumNotMet`.
+        If a node fails, `use` is called again with a new scan. A key that too few replicas can read
+        has the record `UNREADABLE`. Raises `QuorumNotMet`.
         """
         limit = first.limit
-        if limit > FETCH:
-            share = quorum.listed / max(len(self.view.ring.members), 1)
-            limit = min(limit, max(FETCH, int(limit * share * SPARE)))
+        if not first.file and b"\0" not in first.prefix:  # Otherwise one partition has all keys.
+            expected = limit * quorum.listed / max(len(self.view.ring.members), 1)
+            limit = min(limit, ceil(expected + MARGIN * sqrt(expected)) + 1)
         first = msgspec.structs.replace(first, limit=limit, marks_corrupt=True)
         briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, PATIENCE_S))
 
@@ -98,8 +97,8 @@ class Scanner:
                     names = ", ".join(sorted(avoided))
                     why = f"cannot take part: {names}" if names else "too few nodes are up"
                     raise QuorumNotMet("listing", 0, quorum.r, why)
-                # A node that has just started may keep hints for others. Until it has said so, they
-                # cannot take part, which usually lasts only a moment.
+                # A node that has just started may store hints, so others briefly wait for its
+                # handshake.
                 await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
                 avoided.clear()
                 hint_holders.clear()
@@ -122,16 +121,15 @@ class Scanner:
     def _cover(
         self, quorum: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan
     ) -> tuple[str, ...] | None:
-        """Return the nodes to ask, None if too few can answer.
+        """Return nodes that cover every partition R times, or None if too few are available.
 
-        Suspect owners are preferred to fallbacks, which have nothing written before the owner went
-        down.
+        Suspected owners are preferred to fallbacks, which lack the data from before the outage.
         """
         ring, view = self.view.ring, self.view
         rankings = []
         if first.file:
             rankings = [ring.ranking(ring.partition(first.bucket_id, first.prefix))]
-            if not avoided:  # This is the usual case, and so it has to be quick.
+            if not avoided:  # Fast path.
                 found = covering_nodes(
                     rankings, quorum.listed, quorum.r, view.is_healthy, True, view.name
                 )
@@ -145,8 +143,6 @@ class Scanner:
             return self._choose(quorum, rankings, healthy, there, failed)
         case = (ring.version, healthy, there, failed, quorum.listed, quorum.r, quorum.strict)
         if case not in self._covers:
-            if len(self._covers) > 64:
-                self._covers.clear()
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
             self._covers[case] = self._choose(quorum, rankings, healthy, there, failed)
         return self._covers[case]
@@ -159,10 +155,9 @@ class Scanner:
         there: frozenset[str],
         failed: frozenset[str],
     ) -> tuple[str, ...] | None:
-        """Return the nodes to ask about some partitions, None if too few can answer.
+        """Compute a covering set of nodes for these partitions, or return None.
 
-        `there` are the nodes that may be up, and `failed` those that are healthy but could not
-        answer this listing.
+        `there` are the nodes that may be up; `failed` are healthy nodes that failed this listing.
         """
         tries = ((healthy, True), (there, True), (there | failed, quorum.strict))
         for names, strict in tries:
@@ -179,8 +174,8 @@ class Scanner:
         beside: tuple[str, ...],
         first: peer_messages.Scan,
     ) -> list[NodeScan]:
-        """Return one scan for each node. The nodes in `beside` only add what they keep for
-        others. Contents are sent by one node only."""
+        """Return one scan per node. Nodes in `beside` contribute only hints, and only the first
+        node sends content."""
         plain = msgspec.structs.replace(first, full=False) if first.full else first
         return [
             NodeScan(
@@ -204,7 +199,7 @@ class _NodeUnusable(Exception):
 
 @attrs.define
 class _Awaits(Exception):
-    """An answer of `node` that counts only together with those of `names`, which were not asked."""
+    """Raised if `node` awaits hints from the members `names`, which the scan does not include."""
 
     node: str
     names: frozenset[str]
@@ -223,7 +218,7 @@ class NodeScan:
     nodes: frozenset[str] | None
     """All nodes that the listing asks. None if this one is asked only for its hinted records."""
     _unfetched: deque[tuple[peer_messages.Scan, Entries]]
-    """The requests behind `entries` that were not sent yet, each with the keys behind it."""
+    """Pending requests, each paired with the already fetched entries that follow its range."""
     _timeout: float
     _begun: bool = False
     entries: Entries = attrs.field(factory=deque)
@@ -240,21 +235,16 @@ class NodeScan:
         return self.node == self._view.name
 
     def has_next(self, key: bytes) -> bool:
-        """Return True if this is the node's next key."""
         return bool(self.entries) and self.entries[0][0] == key
 
     async def fetch(self) -> None:
-        """Fetch the next keys.
-
-        Raises `_NodeUnusable` if the node fails, and `_Awaits` if its answer counts only with
-        others.
-        """
+        """Fetch the node's next keys. Raises `_NodeUnusable` or `_Awaits`."""
         if self._begun:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
         op, behind = self._unfetched.popleft()
         if op.page and self.is_local:
-            # The requests to the peers leave at the end of this turn. Then all read side by side.
+            # Let the requests to peers go out first, so that all nodes read concurrently.
             await deferLater(self._clock, 0)  # type: ignore[arg-type]
         asked = self._view.replica(self.node).call(op)
         try:
@@ -270,7 +260,7 @@ class NodeScan:
     def _take(
         self, op: peer_messages.Scan, reply: peer_messages.ScanReply, behind: Entries
     ) -> None:
-        """Queue the entries of a reply, the requests for what it has left out, and `behind`."""
+        """Queue a reply's entries, the requests for its gaps and remainder, and then `behind`."""
         replace, entries = msgspec.structs.replace, reply.entries
         unfetched: list[tuple[peer_messages.Scan, Entries]] = []
         run, start, after = self.entries, 0, op.after
@@ -317,7 +307,7 @@ class MergedScan:
     """Reads a key whose record is corrupt on one of the nodes."""
 
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
-    """If this is a list, it gets each key with its merged record and the record of each node."""
+    """If set, collects (key, merged record, record by node) for every key scanned."""
 
     _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
     """The last results of `read`, by key, and all its failures."""
@@ -327,7 +317,6 @@ class MergedScan:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Return the names of the nodes that are asked."""
         return tuple(scan.node for scan in self.scans)
 
     async def next(self) -> tuple[bytes, Record] | None:
@@ -364,10 +353,7 @@ class MergedScan:
         return key, record
 
     def _take_agreed(self) -> tuple[bytes, Record] | None:
-        """Return the next entry if all nodes have sent the same, and there is nothing to merge.
-
-        This is the usual case, and a listing has thousands of keys.
-        """
+        """Fast path: return the next entry if it is identical on all nodes, otherwise None."""
         entries = self.scans[0].entries
         if not entries or self.copies is not None or len(entries[0][1].versions) != 1:
             return None

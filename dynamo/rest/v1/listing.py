@@ -83,6 +83,7 @@ class ListingApi:
             start_after=given.get("start_after", ""),
             limit=min(limit, LIST_LIMIT_MAX),
             options=read_options(given),
+            bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
         objects = [_listed_json(listed) for listed in page.objects]
         return json_answer(_FilePage(objects, page.prefixes, page.next))

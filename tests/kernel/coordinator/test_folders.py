@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator import scans
+from dynamo.kernel.coordinator import listing, scans
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.replica import scanning
@@ -41,6 +41,7 @@ class Story:
             rng.choice((4, 7)), partitions=8, conflicts="latest", quorum="strict"
         )
         self.members = list(self.cluster.names[:-1])
+        self.bounded = seed % 3 > 0
         self.cluster.found(*self.members)
         self.bucket, self.versioning = VersionedBucket(self.cluster, ""), ""
         self.model: dict[str, list[tuple[str, bool]]] = {key: [] for key in KEYS}
@@ -91,7 +92,14 @@ class Story:
         at, limit = self.rng.choice(self.members), self.rng.choice((1, 2, 1000))
         files = {key for key, versions in self.model.items() if versions and not versions[0][1]}
         for prefix, delimiter in QUERIES:
-            listed = whole(self.cluster, at, prefix=prefix, delimiter=delimiter, limit=limit)
+            listed = whole(
+                self.cluster,
+                at,
+                prefix=prefix,
+                delimiter=delimiter,
+                limit=limit,
+                bounded=self.bounded,
+            )
             assert listed == oracle(files, prefix, delimiter)
             keys, folders = oracle(set(filter(self.model.get, KEYS)), prefix, delimiter)
             versions = [(key, version_id) for key in keys for version_id, _ in self.model[key]]
@@ -101,7 +109,9 @@ class Story:
         versions, folders = list[tuple[str, str]](), list[str]()
         after: tuple[str, str] | None = ("", "")
         while after is not None:
-            found = self.bucket.page(limit, after, at, prefix=prefix, delimiter=delimiter)
+            found = self.bucket.page(
+                limit, after, at, prefix=prefix, delimiter=delimiter, bounded=self.bounded
+            )
             versions += [(each.key, each.id) for each in found.versions]
             folders += found.prefixes
             after = found.next
@@ -117,6 +127,8 @@ def test_listings_are_those_of_a_model_while_replicas_disagree(
     if seed % 2:
         monkeypatch.setattr(scanning, "SCAN_LIMIT", 1 + seed % 5)
         monkeypatch.setattr(scans, "FETCH", 1 + seed % 3)
+    # A negative bound ends every bounded page at the first possible key.
+    monkeypatch.setattr(listing, "UNLISTED_MAX", -1000 if seed % 3 == 1 else 1)
     story = Story(seed)
     for stage, versioning in enumerate(("", "Enabled", "Suspended", "Enabled")):
         story.switch(versioning)
@@ -205,3 +217,13 @@ def test_a_node_with_a_slow_disk_answers_a_page_in_parts() -> None:
         node.records.preloader.seconds = numbers(0.0, 0.01).__next__
     assert len(page(cluster, "n1", delimiter="/").prefixes) == 20
     assert 2 < most_scans(cluster) < 20
+
+
+def test_a_page_fetches_only_each_members_part_of_the_keys() -> None:
+    cluster = TestCluster(30, partitions=256)
+    keys = [f"k{number:04}" for number in range(400)]
+    store(cluster, keys, Record().put(make_draft(write=b"w", size=0, etag=""), actor="z", stamp=1))
+    cluster.sent.clear()
+    assert [each.key for each in page(cluster, "n1", limit=100).objects] == keys[:100]
+    limits = [op.limit for _, _, op in cluster.sent if isinstance(op, Scan)]
+    assert sum(limits) + limits[0] <= 600  # The local scan is not among the sent messages.

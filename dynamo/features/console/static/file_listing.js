@@ -110,6 +110,7 @@ function showSorted() {
 async function readRows(bucket, prefix, after, limit, signal) {
   const asked = new URLSearchParams({prefix, delimiter: "/", start_after: after, limit});
   const {prefixes, objects, next} = await get(`${pathOf(bucket)}/objects?${asked}`, {signal});
+  if (next !== null && !prefixes.length && !objects.length) return readRows(bucket, prefix, next, limit, signal);
   return {rows: [...prefixes.map(name => ({name, isFolder: true})), ...objects.map(file => ({...file, name: file.key}))], next};
 }
 
