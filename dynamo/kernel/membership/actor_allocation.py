@@ -1,8 +1,6 @@
-"""The choice of an actor for a new data directory.
+"""Allocates a vector clock actor id for a new data directory.
 
-The actor is the name in the dots of a node's writes. No member may have seen it before. If a node
-used an earlier actor again with an empty disk, it would count from 1 again. Then two different
-writes would get the same dot.
+The id must be new: an empty disk restarts its counters at 1, so reuse would duplicate dots.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import FaultLog, make_logger
 
 SAVE_AGAIN_S = 1.0
-"""Seconds until a failed write of the actor is tried again."""
+"""Retry interval if the actor id cannot be persisted."""
 
 NOT_STORED = "This node cannot store its actor, so it does not serve yet and tries again: {why}"
 
@@ -32,7 +30,7 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class ActorAllocator:
-    """The choice of this node's own actor, and the record of the actors of the others."""
+    """Allocates this node's actor id and records those of the other members."""
 
     _node_state: NodeState
     _settings: Settings
@@ -44,15 +42,14 @@ class ActorAllocator:
     fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
 
     async def draw(self, hellos: Sequence[NodeInfo], *, refill: bool) -> None:
-        """Take an actor that no other member has seen, and store it.
+        """Choose and persist an actor id that appears in none of the members' `hellos`.
 
-        `hellos` are the answers of the members. `refill` is True if others hold data that was on
-        this node's lost disk. If the disk fails, this returns when it is time for another try.
+        `refill` schedules disk recovery. After a disk error, this returns when a retry is due.
         """
         self.is_drawing = True
         actor = _unused(self._settings.node.name, hellos)
-        # The answers may not tell all: a member that is out of reach may know a later actor, and
-        # the others may have lost their disks too. Without seeds there is nobody to ask.
+        # The epoch is random because the responses may be incomplete: members may be unreachable,
+        # or may have lost their disks too.
         actor_epoch = random_epoch(self._rng)
         cluster = f"{self._settings.cluster.name}/{self._settings.cluster.partitions}"
         try:
@@ -64,12 +61,7 @@ class ActorAllocator:
         self.is_drawing = False
 
     def note(self, name: str, actor: str) -> None:
-        """Remember the last actor under which a member wrote.
-
-        After a reset to an earlier state, a member may write under an earlier actor again. So only
-        a later actor replaces the known one. All actors share one row on disk. Changes during a
-        write go into the next one.
-        """
+        """Record a member's newest actor id, ignoring older ones that reappear after a rollback."""
         known = self._node_state.actors.get(name)
         if actor and (not known or _number(actor) > _number(known)):
             self._node_state.actors[name] = actor

@@ -1,8 +1,7 @@
-"""The time by which a node stamps versions, and judges the signatures, links and keys of clients.
+"""The cluster-corrected wall clock, used for timestamps and for credential expiry.
 
-The machine's clock may be hours off. Then the writes of this node would win over newer ones in
-buckets with `conflicts: latest`. It would also accept keys and links that have expired, or refuse
-valid ones. So if most hosts agree on another time, their time counts.
+A local clock that is hours off would win last-write-wins conflicts and misjudge presigned URLs and
+access keys. If a majority of hosts agree on a different time, theirs is used.
 """
 
 from __future__ import annotations
@@ -19,21 +18,19 @@ TOLERATED_S = 1.0
 """Smaller differences between clocks are not corrected."""
 
 LOOK_S = 5.0
-"""Seconds from one comparison with the other members to the next."""
+"""Interval between recomputations of the clock correction."""
 
 
 @attrs.define(eq=False)
 class AgreedClock:
-    """A wall clock that most members agree on. Call it to get the seconds since the epoch.
+    """A callable that returns Unix time, corrected to agree with a majority of hosts.
 
-    Between two comparisons it goes by `clock`, so it does not follow a jump of the machine's clock
-    at once. A node that is cut off goes on with what the others said last.
+    Between corrections it follows the monotonic `clock`. A partitioned node keeps the last offsets.
     """
 
     peers: PeerTable
     clock: IReactorTime
     wall_clock: Callable[[], float]
-    """The clock of this machine."""
 
     _offset: float = 0.0
     """The agreed time minus the time of `clock`."""
@@ -49,18 +46,17 @@ class AgreedClock:
         return now + self._offset
 
     def wall_ms(self) -> int:
-        """Return the milliseconds since the epoch."""
         return int(self() * 1000)
 
     def peek_ms(self) -> int:
-        """Return the time by the last comparison, in milliseconds. Any thread may call this."""
+        """Return Unix time in milliseconds without updating the correction. Thread-safe."""
         return int((self.clock.seconds() + self._offset) * 1000)
 
     def _compare(self, now: float) -> None:
         self._next_look, self._revision = now + LOOK_S, self.peers.revision
         own, known = self.wall_clock(), self.peers.by_name.values()
         asked = [peer for peer in known if peer.is_running or peer.info is not None]
-        # The members of a host have one clock. The latest answer tells it.
+        # A host's members share a clock, so use only its most recent sample.
         asked.sort(key=lambda peer: peer.told_time)
         by_host = {host_of(peer.member.name): peer for peer in asked}
         by_host.pop(host_of(self.peers.name), None)
@@ -69,10 +65,9 @@ class AgreedClock:
 
 
 def find_correction(ahead: Iterable[float]) -> float:
-    """Return what to add to this node's clock, so that it agrees with most members.
+    """Return the correction for the local clock, given how far each other host is `ahead`.
 
-    `ahead` says by how many seconds the clock of each other host is ahead. The result is 0 unless
-    more than half of all hosts, with this one, are off in the same direction.
+    The result is 0 unless a majority of all hosts differ in the same direction.
     """
     offsets = sorted((0.0, *ahead))
     low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]

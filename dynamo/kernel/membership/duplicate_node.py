@@ -1,10 +1,8 @@
-"""The check for a second process that runs under this node's name on a copy of its data directory.
+"""Detects a second process that runs as this node on a cloned data directory.
 
-Gossip cannot tell the two apart, because both have the same identity. Each takes the other's
-messages for its own. So a node that hears of itself at another address asks the process there. If
-that process has this node's name, the one that started earlier goes on and the other stops
-serving. If both started at nearly the same time, either may stop. After a plain move to another
-address, nobody answers at the old one.
+Gossip cannot distinguish the two. A node that hears of itself at another address probes it, and if
+a clone responds, the younger process stops serving. After a mere change of address, nothing
+responds at the old one.
 """
 
 from __future__ import annotations
@@ -16,10 +14,9 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 
 TIMEOUT_S = 1.0
-"""Limit for the question, in seconds."""
 
 TIED_S = 0.5
-"""If two processes started within this many seconds, the random ids of their starts decide."""
+"""If two clones' uptimes differ by less than this, their random process ids break the tie."""
 
 log = make_logger()
 
@@ -31,8 +28,7 @@ def must_yield(mine: NodeInfo, other: NodeInfo) -> bool:
 
 
 async def has_to_yield(identity: NodeIdentity, there: Peer, address: str) -> bool:
-    """Ask the process `there`, because others say that this node is at its `address`. Return True
-    if this process has to stop in favour of that one."""
+    """Probe `address` for a clone of this node. Return True if this process must stop serving."""
     try:
         other = await there.hello(TIMEOUT_S)
     except (DynamoError, ValueError):

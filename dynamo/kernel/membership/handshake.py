@@ -1,12 +1,11 @@
-"""The handshake with a member, from which follows whether this node may use it (`PeerHealth`).
+"""The handshake that makes a live member usable (`PeerHealth`).
 
-Gossip only tells that a member is up. Before the store relies on the member, both must know the
-same bucket states. This node must also know whether the member keeps hints for it. So it asks the
-member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
-a request to it has failed, and when this node may have missed something.
+Gossip shows only that a member is up. The handshake, over HTTP, synchronises bucket metadata and
+reveals whether the member stores hints for this node. It runs when a member appears, after a failed
+request, and when this node may be stale.
 
-A disk that is full or hangs does not stop the exchange. A node keeps in memory what it cannot
-store, so it refuses a revoked key all the same.
+Metadata that a full or stalled disk cannot store is held in memory, so that a revoked access key is
+still rejected.
 """
 
 from __future__ import annotations
@@ -35,48 +34,45 @@ from dynamo.log import make_logger
 RETRY_S = 0.5
 """Seconds until a failed handshake is tried again."""
 REASK_S = 0.25
-"""Seconds until a member is asked again that keeps hints for this node or has no actor yet."""
+"""Polling interval for a member that stores hints for this node or has no actor id yet."""
 SOON_S = 0.001
-"""A shorter wait is no wait. Rounding may leave a little that no clock can measure."""
+"""Smallest meaningful delay. Anything less is a rounding error."""
 DOUBT_S = 1.0
-"""Least time in seconds for which a member is not relied on after a request to it failed."""
+"""Minimum time for which a member is suspected after a failed request."""
 UNREACHABLE_AFTER = 3
-"""A member is unreachable when it has been silent over TCP for so many times the limit of one
-question."""
+"""Request timeouts without a TCP response after which a member counts as unreachable."""
 TROUBLE_S = 5.0
-"""Seconds until a member is asked again that is blocked, or whose bucket states the disk of this
-node has refused."""
+"""Handshake interval while a member blocks a ring change, or bucket metadata is unpersisted."""
 AT_ONCE = 64
-"""Number of handshakes that may run at the same time. Each one takes a connection, and a node that
-starts in a large cluster has to ask very many members."""
+"""Maximum concurrent handshakes, which bounds connections at startup in a large cluster."""
 STORE_S = 0.3
-"""Seconds after which bucket states are used although they are not on disk yet."""
+"""Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
 
 log = make_logger()
 
 
 class HandshakeHost(Protocol):
-    """The part of a node that acts on the outcome of handshakes. `Membership` implements it."""
+    """Callbacks for handshake results. `Membership` implements them."""
 
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
-        """Take over a peer's layout if that is later."""
+        """Adopt the peer's layout if it is newer."""
 
     def caught_up_with(self, name: str) -> None:
-        """Note that this node knows all that a member knew at the last `ask_all_again`."""
+        """Record that this node has the member's metadata as of the last `ask_all_again`."""
 
     def update_readiness(self, peer: PeerState | None) -> None:
-        """React to news about a member, or about any of them if `peer` is None."""
+        """Re-evaluate readiness after a change of one member, or of any if `peer` is None."""
 
     def tell_watchers(self, name: str) -> None:
-        """Announce that a member has become ready after a greeting, or unreachable."""
+        """Notify watchers that a member has completed its handshake or become unreachable."""
 
     def complain(self, name: str) -> None:
-        """Tell a member that its TCP port does not answer."""
+        """Notify a member over UDP that its TCP port is unreachable."""
 
 
 @attrs.define(eq=False, slots=False)
 class Handshakes:
-    """The handshakes of the node that describes itself as `mine`."""
+    """Schedules and runs this node's handshakes with all members."""
 
     _mine: NodeInfo
     _peers: PeerTable
@@ -84,7 +80,6 @@ class Handshakes:
     _buckets: BucketTable
     _clock: IReactorTime
     _timeout: float
-    """The limit for one question, in seconds."""
     _host: HandshakeHost
     _stopped: bool = False
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(AT_ONCE))
@@ -94,9 +89,9 @@ class Handshakes:
         self._stopped = True
 
     def meet(self, member: MemberRecord, *, appeared: bool) -> PeerState:
-        """Put what gossip says about a member into the table, and ask the member if needed."""
+        """Apply a gossip update to the peer table, and start a handshake if one is needed."""
         peer = self._peers.update_member(member, appeared=appeared)
-        # A suspect that was greeted is asked again when it has refuted.
+        # A member that has refuted a suspicion needs a new handshake.
         is_cleared = peer.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
         has_news = is_cleared or peer.lacks_actor or peer.has_other_disks
         if member.is_running and (has_news or not peer.health.is_greeted):
@@ -104,18 +99,15 @@ class Handshakes:
         return peer
 
     def note_failure(self, peer: PeerState) -> None:
-        """Rely on a member no longer, because a request to it has failed."""
+        """Mark a member as suspected because a request to it failed."""
         peer.doubted_until = self._clock.seconds() + DOUBT_S
         if peer.health is PeerHealth.READY:
             self._peers.apply(peer, Sign.FAILED)
             self._ask_later(peer, DOUBT_S)
 
     def expect_hints_from_all(self) -> None:
-        """Ask every member again whether it keeps hints for this node.
-
-        Others suspected this node or held it dead, so any member may have stored hints for it.
-        This includes members that were always healthy in the eyes of this node.
-        """
+        """Re-check every member for hints, which any may have stored while this node was
+        suspected."""
         for peer in self._peers.by_name.values():
             peer.asked = peer.stopped_without_hints = False
             self._peers.note_hints(peer)
@@ -123,10 +115,8 @@ class Handshakes:
         self._host.update_readiness(None)
 
     def ask_all_again(self) -> None:
-        """Ask every member that is up what this node has missed.
-
-        An answer to an earlier question does not count. It may have waited in a socket.
-        """
+        """Start a fresh handshake with every live member. Responses already in flight may be
+        stale."""
         for peer in self._peers.by_name.values():
             peer.missed += 1
             if peer.health.is_asked:
@@ -134,10 +124,7 @@ class Handshakes:
                 self.begin(peer)
 
     def begin(self, peer: PeerState) -> Deferred[None]:
-        """Ask a member for its `NodeInfo`, and exchange bucket states if they differ.
-
-        The result fires when the handshake has ended, even if it failed.
-        """
+        """Start or join a handshake with a member. The result fires even if the handshake fails."""
         if peer.asking is None and not self._stopped:
             asking: Deferred[None] = Deferred()
             talked = self._slots.run(self._start_handshake, peer)
@@ -182,11 +169,11 @@ class Handshakes:
             again = RETRY_S if peer.is_running else None
         finally:
             peer.asking = None
-            # If this node was away meanwhile, the member may have stored hints after its answer.
+            # If this node was suspected meanwhile, the member may have stored more hints.
             peer.asked = peer.missed == missed
             # If the member came back during the handshake, that is repeated too.
             is_current = peer.asked and peer.appeared == appeared
-            # At a new address the member has to be asked anew, by another conversation.
+            # A member that changed its address needs a separate handshake.
             if self._peers.by_name.get(name) is peer and (is_current or not peer.health.is_asked):
                 self._peers.unmet.discard(name)
             again = again if is_current or not peer.is_running else 0.0
@@ -201,13 +188,14 @@ class Handshakes:
             self._ask_later(peer, again)
 
     async def _hello(self, peer: PeerState) -> NodeInfo:
-        """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
+        """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this
+        cluster."""
         began, appeared = self._clock.seconds(), peer.appeared
         try:
             hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
         except PeerUnreachable:
             if peer.appeared != appeared:
-                peer.doubted_until = 0.0  # The question is from before its return.
+                peer.doubted_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
                 self._note_silence(peer, began)
             raise
@@ -223,7 +211,7 @@ class Handshakes:
         return hello
 
     def _note_silence(self, peer: PeerState, asked_at: float) -> None:
-        """Note that a member did not answer the question of a handshake."""
+        """Record that a member did not respond to `hello`."""
         now = self._clock.seconds()
         if peer.failing_since is None:
             peer.failing_since = asked_at
@@ -236,7 +224,7 @@ class Handshakes:
             self._host.complain(peer.member.name)
 
     def _greeted(self, peer: PeerState, hello: NodeInfo) -> float | None:
-        """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
+        """Record a successful handshake. Return the delay until the next one, or None."""
         doubt_s = peer.doubted_until - self._clock.seconds()
         is_clear = doubt_s <= 0 and peer.member.liveness is Liveness.ALIVE
         self._peers.apply(peer, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
@@ -260,7 +248,7 @@ class Handshakes:
         return self._protocol.why_unlike(hello, mine.version)
 
     def _ask_later(self, peer: PeerState, seconds: float) -> None:
-        """Have a handshake begin within so many seconds. A member has one such timer at most."""
+        """Schedule a handshake within `seconds`, using at most one timer per member."""
         timer = peer.timer
         if timer is not None and timer.active():
             if timer.getTime() > self._clock.seconds() + seconds:
@@ -273,7 +261,7 @@ class Handshakes:
             self.begin(peer)
 
     async def _fetch_buckets(self, replica: Replica) -> list[Bucket]:
-        """Take over the states that a member knows. Return those of this node that it lacks."""
+        """Merge a member's bucket table into ours. Return the local entries that it lacks."""
         after, done, theirs = "", False, dict[str, Bucket]()
         while not done:
             reply = await replica.call(BucketList(after))
@@ -298,7 +286,7 @@ class Handshakes:
 
 
 async def _send_buckets(replica: Replica, states: list[Bucket]) -> None:
-    """Give a member these states, as far as its disk takes them."""
+    """Send bucket metadata to a member, ignoring its storage errors."""
     with suppress(StorageFault):
         while states:
             page = first_page(states)

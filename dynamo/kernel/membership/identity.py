@@ -34,7 +34,7 @@ from dynamo.kernel.wire.traffic import TrafficReport
 
 @attrs.define(eq=False)
 class NodeIdentity:
-    """The parts of a node that know something about it, and the messages made from them."""
+    """Builds this node's gossip record, message headers and `NodeInfo` from its components."""
 
     config: Settings
     node_state: NodeState
@@ -43,7 +43,7 @@ class NodeIdentity:
     records: RecordStore
 
     refilling: RecoveryProgress
-    """The part of a lost disk that the node has recovered from the other owners."""
+    """Progress of rebuilding a lost disk from the other replicas."""
 
     sightings: CommitWatermarks
     """The latest commit that this node has seen of each member's disk."""
@@ -56,7 +56,6 @@ class NodeIdentity:
 
     clock: IReactorTime
     wall_clock: Callable[[], float]
-    """Return seconds since the epoch."""
 
     metrics: Metrics
     journal: Journal
@@ -65,7 +64,7 @@ class NodeIdentity:
     protocol: ProtocolVersions
 
     speed: SpeedReport = attrs.field(factory=SpeedReport, init=False)
-    """The speed of this process, if somebody measures it (`dynamo.ops.speed`)."""
+    """Process and disk latency, updated by `dynamo.ops.speed`."""
 
     _messages: int = 0
 
@@ -75,7 +74,7 @@ class NodeIdentity:
     _began: float = attrs.field(init=False)
 
     _started: float = attrs.field(init=False)
-    """The time of the start by the wall clock. It stays the same if that clock is set later."""
+    """Wall clock time at startup, unaffected by later clock adjustments."""
 
     def __attrs_post_init__(self) -> None:
         self._loaded = self.node_state.incarnation
@@ -99,7 +98,7 @@ class NodeIdentity:
         )
 
     def origin(self, acked_layout: int) -> MessageOrigin:
-        """Return the sender's part of the next message. Each call gives it a new number."""
+        """Return the sender header for the next message, with a new sequence number."""
         self._messages += 1
         return MessageOrigin(
             self.config.node.name,
@@ -113,24 +112,22 @@ class NodeIdentity:
 
     @property
     def has_own_incarnation(self) -> bool:
-        """True once this run has claimed an incarnation. Before that, its messages look like those
-        of the last run (`dynamo.kernel.replica.fences`)."""
+        """True once this process has claimed an incarnation, which distinguishes its messages from
+        the previous process's (`dynamo.kernel.replica.fences`)."""
         return self.node_state.incarnation > self._loaded
 
     def traffic(self) -> TrafficReport:
-        """Return the recent requests of clients."""
         return self.metrics.traffic(self.clock.seconds())
 
     def meta(self) -> bytes:
-        """Return the beginning of the metadata in this node's member record."""
+        """Return the TLS and protocol version flags for this node's gossip record."""
         tls = SPEAKS_TLS if self.config.cluster.secrets else b""
         return tls + encode_version(self.protocol.release[1])
 
     def info(self, asker: str = "") -> NodeInfo:
-        """Return the description of this node. `Membership.answer_hello` completes it for peers.
+        """Return this node's `NodeInfo`. `Membership.answer_hello` completes it for peers.
 
-        If a member asks, `asker` is its name. The description then leaves out what this node knows
-        of other members. Every member asks every other, so the answers must stay small.
+        With an `asker`, per-member fields cover only that member, which keeps the response small.
         """
         config, node_state = self.config, self.node_state
         actors, seen = node_state.actors, self.sightings.by_name

@@ -1,8 +1,8 @@
-"""The health of this node in the eyes of the others, as their reminders tell it.
+"""Tracks whether other members consider this node stale or unreachable.
 
-A reminder says that the others have changed a bucket or a key without this node, or that they
-cannot reach its TCP port (`dynamo.kernel.gossip.swim.reminders`). The node then asks them what it
-has missed. If it cannot, it knows that its buckets and keys are outdated, and serves no clients.
+They send UDP reminders (`dynamo.kernel.gossip.swim.reminders`) when this node misses a metadata
+change or its TCP port fails. The node then catches up by handshake. If it cannot, it stops serving
+clients, because its buckets and access keys are outdated.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.text.phrases import spoken_names
 
 REFRESH_S = 1.0
-"""Longest time in seconds for which a request waits until the members have been asked."""
+"""Maximum time that a request waits for this node to refresh its metadata."""
 
 
 @attrs.define(eq=False)
 class OwnHealth:
-    """This node as the others see it. `timeout` is the limit for one question, in seconds."""
+    """This node's staleness and reachability, as reported by the other members."""
 
     name: str
     peers: PeerTable
@@ -34,14 +34,14 @@ class OwnHealth:
     timeout: float
 
     reminded_at: float | None = None
-    """Time of the first reminder since this node was last up to date. None if it is up to date."""
+    """When this node was first notified that it is stale. None if it is up to date."""
     _told: set[str] = attrs.field(factory=set)
-    """The members whose states this node has taken over since the last reminder."""
+    """The members whose metadata this node has merged since it was last notified."""
     _complaints: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """For each member that cannot reach this node, the times of its first and last complaint."""
 
     def reminded(self, effect: Reminded) -> None:
-        """Ask all members what this node has missed, unless the reminder is no news."""
+        """Handle a staleness or reachability notification by repeating all handshakes."""
         now = self.clock.seconds()
         if effect.is_unreachable:
             is_known = bool(self.complainers())
@@ -55,10 +55,7 @@ class OwnHealth:
         self.handshakes.expect_hints_from_all()
 
     def note_caught_up(self, name: str, layout: Layout) -> None:
-        """Note that this node knows what a member knew after the last reminder.
-
-        Most hosts of the ring have each change, so most hosts together know all changes.
-        """
+        """Record a metadata sync with a member. Syncing with a majority covers every change."""
         if self.reminded_at is not None:
             self._told.add(name)
             told = sum(host == self.name or host in self._told for host in layout.hosts)
@@ -66,9 +63,9 @@ class OwnHealth:
                 self.reminded_at = None
 
     def why_behind(self, layout: Layout) -> str:
-        """Return why this node must not serve clients with what it knows, or "" if it may.
+        """Return why this node is too stale to serve clients, or "".
 
-        A node that is cut off from most members may, because nobody can tell it more.
+        A node in a minority partition keeps serving, since it has no way to catch up.
         """
         if self.reminded_at is None:
             return ""
@@ -87,7 +84,7 @@ class OwnHealth:
         )
 
     def complainers(self, lasting_s: float = 0.0) -> list[str]:
-        """Return the members that cannot reach this node, and have said so for so many seconds."""
+        """Return the members that have reported this node unreachable for at least `lasting_s`."""
         oldest = self.clock.seconds() - 2 * (self.timeout + RETRY_S)
         self._complaints = {n: at for n, at in self._complaints.items() if at[1] > oldest}
         return sorted(
@@ -96,16 +93,16 @@ class OwnHealth:
 
     @property
     def is_shut_out(self) -> bool:
-        """True if most other hosts that are up cannot reach this node."""
+        """True if a majority of the other live hosts cannot reach this node."""
         return self._are_most_hosts(self.complainers())
 
     @property
     def is_shut_in(self) -> bool:
-        """True if this node cannot reach most other hosts that are up."""
+        """True if this node cannot reach a majority of the other live hosts."""
         return self._are_most_hosts([peer.member.name for peer in self.peers.unreachable()])
 
     def _are_most_hosts(self, names: list[str]) -> bool:
-        """Return True if these members run on most of the other hosts that are up."""
+        """Return True if these members span a majority of the other live hosts."""
         own = {host_of(self.name)}
         hosts = set(map(host_of, names)) - own
         if not hosts:

@@ -1,4 +1,4 @@
-"""The notices that a node went away or came back, and the other lines of gossip in the log."""
+"""Turns gossip's membership changes into cluster events and log lines."""
 
 from __future__ import annotations
 
@@ -12,17 +12,16 @@ from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_time
 
 STALLED_S = 1.0
-"""Seconds for which this process must have stood still before the log warns of it. Any machine has
-shorter stops now and then."""
+"""Minimum process stall that is logged as a warning. Shorter ones are normal."""
 
 log = make_logger()
 
 
 class MemberNotices:
-    """Calls `tell` when nodes go away and come back. `me` is this member.
+    """Emits an event when a host goes down or comes back.
 
-    A node is away when its last process is. A single process that stays away is a problem
-    (`dynamo.ops.problems.rules.host_rules`).
+    A host is down when all its processes are. `dynamo.ops.problems.rules.host_rules` reports the
+    failure of a single process.
     """
 
     def __init__(self, tell: Tell, me: str = "") -> None:
@@ -31,19 +30,16 @@ class MemberNotices:
         """The processes of each host that are up."""
 
         self._away: dict[str, float] = {}
-        """Time since which each host has been away."""
+        """When each host that is down went down."""
 
         self._replaced: dict[str, tuple[float, set[str]]] = {}
-        """Time at which each host last came with a new disk, and its processes that had it."""
+        """Per host, when a disk replacement was last reported, and by which processes."""
 
         self.died: dict[str, float] = {}
-        """Time at which this node saw each member die that is away now."""
+        """When each member that is currently dead was declared dead."""
 
     def tell_change(self, change: MemberChanged, now: float) -> bool:
-        """Tell a change of a member. Return False if it means nothing to people.
-
-        `now` is in seconds of a monotonic clock.
-        """
+        """Emit the event for a membership change at monotonic time `now`. Return False if none."""
         notice = self._notice(change, now)
         if notice is not None:
             self._tell(notice)
@@ -67,7 +63,7 @@ class MemberNotices:
         running.discard(member.name)
         if not running:
             self._away.setdefault(host, now)
-        # If it has left the ring, `dynamo.ops.events.ring_notices` tells that.
+        # `dynamo.ops.events.ring_notices` reports members that leave the ring.
         if before is None or not before.is_running or member.has_left:
             return None
         if member.liveness is Liveness.LEFT:
@@ -77,7 +73,8 @@ class MemberNotices:
         return None if running else Notice("died", host, text, cause)
 
     def _is_disk_news(self, name: str, now: float) -> bool:
-        """Return False if another process of the same host has just come with the new disk."""
+        """Return False if another process of the host has just reported the same disk
+        replacement."""
         at, names = self._replaced.get(host_of(name), (now, {name}))
         if name in names or now - at > TOGETHER_S:
             self._replaced[host_of(name)] = now, {name}
@@ -106,7 +103,7 @@ _WORDS = {
     "failed": "is away",
     "reaped": "is not known any more",
 }
-"""The log's words for each event."""
+"""The log text for each membership event."""
 
 
 @attrs.frozen
@@ -121,9 +118,9 @@ class MemberEvent:
 
     def write(self, me: str, *, is_one_of_several: bool) -> None:
         """Write the event to the log of the member `me`."""
-        # Most doubts are over in a moment. If not, the member's death gets a line.
+        # Suspicions are usually brief, and a confirmed failure gets its own line.
         is_doubt = self.event in ("changed", "suspected", "cleared")
-        # The processes of a host share one log, and people think of hosts.
+        # A host's processes share one log, so report each host once.
         is_of_process = is_one_of_several and self.event in ("failed", "returned")
         is_news = is_first(me) and (is_first(self.member) or is_of_process)
         name = spoken_process(self.member) if is_of_process else self.member
@@ -133,7 +130,6 @@ class MemberEvent:
 
 
 def log_notice(notice: OperatorNotice) -> None:
-    """Write a notice for operators to the log."""
     # A few lost datagrams are no fault. If UDP stays blocked, that is a problem of its own.
     is_harmless = notice.code == "udp_blocked" or (
         notice.code == "stalled" and float(notice.detail) < STALLED_S

@@ -1,11 +1,8 @@
-"""The cluster as this node sees it: its members, and the ring that places the data on them.
+"""This node's view of the cluster: its members, their health and the ring.
 
-Gossip tells which members are up, and so which of them are asked. Ownership follows from the
-layout alone, on which the members agree (`dynamo.kernel.membership.layout.service`). So a node that
-dies or is stopped keeps its keys. One that is stopped announces this by gossip, so that nobody
-takes it for a failure.
-
-`Membership` connects the parts of this package, and passes the news of each to the others.
+Gossip determines which members receive requests. Ownership depends only on the agreed layout
+(`dynamo.kernel.membership.layout.service`), so a node that is down keeps its partitions.
+`Membership` wires the modules of this package together.
 """
 
 from __future__ import annotations
@@ -72,12 +69,11 @@ from dynamo.runtime.worker_threads import Run
 EVENTS_KEPT = 100
 """Number of latest member events that `Membership.events` holds."""
 APPEARED = frozenset(("joined", "returned", "replaced"))
-"""Events after which a member has to be asked again before it is relied on."""
+"""Gossip events after which a member needs a new handshake."""
 CATCH_UP_S = 5.0
-"""Seconds after a pause of this process in which the writes that it missed arrive. The others may
-send them only after the node has asked what it missed."""
+"""Seconds after a process pause during which missed writes may still arrive."""
 NOWHERE = "unknown.invalid:1"
-"""An address that never answers, for members that gossip has not told of yet."""
+"""An unroutable placeholder address for members not yet known to gossip."""
 
 log = make_logger()
 
@@ -86,18 +82,17 @@ class DataMover(Protocol):
     """The tasks that copy data for a change of the ring. `BackgroundTasks` implements it."""
 
     def moving(self) -> TransferReport:
-        """Return how far this node is with copying the data that it will own."""
+        """Return this node's progress in receiving its partitions during a ring change."""
 
 
 class Membership:
-    """The `ClusterView` of a running node, which also hosts its gossip and its layout service.
+    """The `ClusterView` of a running node. It also hosts gossip and the layout service.
 
-    `pauses` notices that this process stood still. `timeout` is the limit for one question to a
-    peer, in seconds. `in_thread` runs long computations, in another thread if the node has one.
+    `timeout` applies to each handshake request. `in_thread` runs long computations off the reactor.
     """
 
     has_handed_over = False
-    """True if this node is out of the ring, and the others surely have all its data."""
+    """True if this node has left the ring and its data is confirmed to be on other members."""
 
     is_disk_failing = False
     """True if this node's disk is full or fails. The self-check sets it."""
@@ -108,7 +103,7 @@ class Membership:
     _mover: DataMover | None = None
 
     _is_reached = False
-    """True once a question has arrived at this node's TCP port."""
+    """True once a peer has reached this node's TCP port."""
 
     _stop_announced: Deferred[None] | None = None
     """Fires when this process has announced its stop. None until it begins to."""
@@ -134,7 +129,7 @@ class Membership:
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
         self.left: Deferred[None] = Deferred()
-        """Fires when this node has left the ring for good, and can be stopped."""
+        """Fires when this node has permanently left the ring and can be stopped."""
         ring_member = RingMember(me.name, me.zone, me.weight)
         empty_ring, in_flight = Ring((), me.partitions, me.copies), identity.records.in_flight
         self.layouts = LayoutService(
@@ -161,8 +156,6 @@ class Membership:
         self.second_ring: Ring | None = self.layouts.second_ring
         self.peers.use_layout(self.layout)
         self.identity.journal.has_processes = self.layout.has_further_members
-
-    # Start and stop.
 
     def start(self, local: Replica, mover: DataMover) -> None:
         """Start to gossip. The port must be open already. `local` is this node's own replica."""
@@ -191,7 +184,7 @@ class Membership:
         return self._stop_announced
 
     def stop(self) -> None:
-        """Stop the gossip, the layout service and all conversations with peers."""
+        """Stop gossip, the layout service and handshakes."""
         self._stopped = True
         self._seeds.stop()
         self.readiness.stop()
@@ -226,7 +219,8 @@ class Membership:
         return self.origin() if self.identity.has_own_incarnation else None
 
     def why_fewer_processes(self) -> str:
-        """Return why the ring lacks processes of this host, or "". Only its first member knows."""
+        """Return why some of this host's processes are not in the ring, or "". Primary member
+        only."""
         return self.processes.why_fewer(self.layout)
 
     def is_healthy(self, name: str) -> bool:
@@ -259,9 +253,9 @@ class Membership:
     async def catch_up(self) -> None:
         began = self._clock.seconds()
         if self.gossip.is_mute and not self.peers.unmet:
-            self.handshakes.ask_all_again()  # They may hold this node dead, and tell it nothing.
+            self.handshakes.ask_all_again()  # Peers may consider it dead and send it nothing.
         while self.peers.unmet and not self._stopped:
-            # If the process stands still again, the members get their time anew.
+            # Another process pause restarts the timeout.
             left = REFRESH_S - min(self._clock.seconds() - began, self._pauses.since_pause())
             if left < SOON_S:
                 return
@@ -276,7 +270,7 @@ class Membership:
             if peer.member.liveness is Liveness.SUSPECT:
                 self.gossip.report_request(name, True)
             return
-        # Only the first failure in a row is news for gossip.
+        # Report only the first of consecutive failures to gossip.
         is_news = peer.doubted_until <= self._clock.seconds()
         self.handshakes.note_failure(peer)
         if is_news:
@@ -292,7 +286,8 @@ class Membership:
         self._watchers.append(changed)
 
     def watch_ring(self, changed: Callable[[], None]) -> None:
-        """Call `changed()` after each change of the layout, or of what a member says of it."""
+        """Call `changed()` whenever the layout, or a member's acknowledged layout version,
+        changes."""
         self._ring_watchers.append(changed)
 
     def _tell_ring_watchers(self) -> None:
@@ -303,7 +298,7 @@ class Membership:
         return sorted(self.members_after(-1), key=lambda m: m.name)
 
     def members_after(self, revision: int) -> list[MemberStatus]:
-        """Return the status of this node, and of the members with news after a `peers.revision`."""
+        """Return the status of this node, and of members updated since this `peers.revision`."""
         mine = member_status(self._swim.me, self.identity.info(), None, self.layout)
         return [mine, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
 
@@ -311,7 +306,7 @@ class Membership:
         await self._ask(list(self.peers.by_name), REFRESH_S)
 
     async def _ask(self, names: Sequence[str], seconds: float) -> None:
-        """Ask these members for their state if they are up, and wait so long for the answers."""
+        """Handshake with those of these members that are up, waiting at most `seconds`."""
         states = [self.peers.by_name[name] for name in names]
         asked = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
         both = DeferredList(asked, consumeErrors=True)
@@ -322,7 +317,6 @@ class Membership:
         return self._swim.blocked_members()
 
     def suspected_members(self) -> list[str]:
-        """Return the names of the members that are suspect now."""
         states = self.peers.by_name.items()
         return [name for name, peer in states if peer.member.liveness is Liveness.SUSPECT]
 
@@ -449,7 +443,7 @@ class Membership:
         elif self._stop_announced is not None and not self._stop_announced.called:
             self._stop_announced.callback(None)
 
-    # The methods of `Dialer` and `HandshakeHost`, and other reactions to news about members.
+    # The methods of `Dialer` and `HandshakeHost`.
 
     def dial(self, name: str, address: str) -> Peer:
         return RemoteReplica(self._client, self, name, address)
@@ -462,12 +456,12 @@ class Membership:
         self.own.note_caught_up(name, self.layout)
 
     def complain(self, name: str) -> None:
-        """Tell a member that its port does not answer, unless the fault is likely to be here."""
+        """Notify a member that its TCP port is unreachable, unless the fault is probably local."""
         if not self.own.is_shut_in or len(self.peers.by_name) == 1:
             self.gossip.complain(name)
 
     def _after_exchange(self, remote: State) -> State:
-        """Use a full exchange to look for bucket states that this node missed."""
+        """Follow a gossip push-pull with a handshake, as anti-entropy for bucket metadata."""
         peer = self.peers.by_name.get(remote.origin.name)
         if peer is not None and peer.health.is_greeted:
             self.handshakes.begin(peer)
@@ -476,7 +470,7 @@ class Membership:
         return remote
 
     def tell_watchers(self, name: str) -> None:
-        """Tell all watchers the liveness of a member."""
+        """Notify all watchers of a member's current liveness."""
         peer = self.peers.by_name.get(name)
         if peer is not None:
             is_cut = peer.health is PeerHealth.UNREACHABLE
@@ -514,7 +508,7 @@ class Membership:
         return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
 
     def complete_layout(self, layout: Layout) -> Layout:
-        # The first release does not name removed members. It waits for no leaving one that is away.
+        # The first release does not list removed members: it skips any leaving member that is down.
         if not self.protocol.has_first_release:
             return layout
         records = [self.record(name) for name in layout.names() if layout.leaves_by_itself(name)]

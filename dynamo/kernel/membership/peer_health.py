@@ -1,8 +1,7 @@
-"""The answer to the question whether this node may use a member for work.
+"""The state machine that decides whether a member is used for reads and writes.
 
-Gossip only tells that a process is up. Work goes over TCP, and needs a member that knows the same
-buckets and keys. So each member has one `PeerHealth`, which follows from gossip, from requests and
-from handshakes. `TRANSITIONS` lists every way in which it changes.
+Gossip shows only that a process is up. Requests also need working TCP and synchronised bucket
+metadata, so `PeerHealth` combines gossip, request failures and handshakes.
 """
 
 from __future__ import annotations
@@ -11,18 +10,19 @@ from enum import Enum, auto
 
 
 class PeerHealth(Enum):
-    """The way in which this node treats a member."""
+    """A member's usability, as seen by this node."""
 
     AWAY = auto()
-    """It is dead or stopped. Other members take its place."""
+    """Dead or stopped. Fallbacks replace it."""
     GREETING = auto()
-    """It has appeared, and no handshake has succeeded since. It is asked, with a fallback."""
+    """Up, but the handshake is pending. It receives requests, and so does a fallback."""
     READY = auto()
-    """This node relies on it."""
+    """Healthy."""
     DOUBTED = auto()
-    """It is suspect, or a request to it has failed. It is asked, with a fallback."""
+    """Suspected by gossip or after a failed request. It receives requests, and so does a
+    fallback."""
     UNREACHABLE = auto()
-    """It is up, but has not answered over TCP for seconds. Other members take its place."""
+    """Up according to gossip, but unresponsive over TCP. Fallbacks replace it."""
 
     @property
     def is_asked(self) -> bool:
@@ -31,31 +31,31 @@ class PeerHealth(Enum):
 
     @property
     def is_greeted(self) -> bool:
-        """True if a handshake has succeeded since the member was last given up."""
+        """True if a handshake has succeeded since the member was last down or unreachable."""
         return self in (PeerHealth.READY, PeerHealth.DOUBTED)
 
     def after(self, sign: Sign) -> PeerHealth:
-        """Return the health that follows from news about the member."""
+        """Return the next state after an observation."""
         return TRANSITIONS[sign].get(self, self)
 
 
 class Sign(Enum):
-    """A piece of news about a member."""
+    """An observation about a member: the input of the `PeerHealth` state machine."""
 
     APPEARED = auto()
-    """Gossip says that it is new, or back."""
+    """Gossip reports that the member has joined or returned."""
     WENT = auto()
-    """Gossip says that it is dead or stopped."""
+    """Gossip reports that the member is dead or stopped."""
     FAILED = auto()
-    """Gossip suspects it, or a request to it has failed."""
+    """Gossip suspects the member, or a request to it failed."""
     ANSWERED = auto()
-    """It has answered over TCP."""
+    """The member responded over TCP."""
     GREETED = auto()
     """A handshake has succeeded."""
     CLEARED = auto()
     """A handshake has succeeded, it is not suspect, and no request has failed for a second."""
     STAYED_SILENT = auto()
-    """It has answered no handshake for some seconds."""
+    """The member has not responded to handshakes for several seconds."""
 
 
 _UP = (PeerHealth.GREETING, PeerHealth.READY, PeerHealth.DOUBTED, PeerHealth.UNREACHABLE)
@@ -69,4 +69,4 @@ TRANSITIONS: dict[Sign, dict[PeerHealth, PeerHealth]] = {
     Sign.CLEARED: {PeerHealth.DOUBTED: PeerHealth.READY},
     Sign.STAYED_SILENT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
 }
-"""For each sign, the states that it changes, and into what."""
+"""For each observation, old state to new state. Unlisted states do not change."""

@@ -1,8 +1,6 @@
-"""The knowledge of this node about each other member.
+"""This node's state for each other member, from gossip and handshakes.
 
-It comes from gossip and from handshakes (`dynamo.kernel.membership.handshake`). News about a member
-changes only what follows from that member, because in a large cluster there can be news of all at
-once.
+Updates are incremental per member, because in a large cluster all members may change at once.
 """
 
 from __future__ import annotations
@@ -37,21 +35,21 @@ class PeerState:
     """The member's record, as gossip knows it."""
     replica: Peer
     info: NodeInfo | None = None
-    """The last answer of the member about itself, or None."""
+    """The member's last `hello` response, or None."""
     health: PeerHealth = PeerHealth.AWAY
-    """The state that says if this node may use the member. Only `PeerTable.apply` changes it."""
+    """Whether the member is usable. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
     """Time since which the member has answered nothing over TCP, or None."""
     failure: str = ""
     """The reason why the last handshake failed, or "" if it did not."""
     asked: bool = False
-    """True if a handshake was tried since the member appeared, and since this node may last have
-    missed something. It may have failed."""
+    """True if a handshake was attempted since the member appeared or this node last became
+    stale."""
     stopped_without_hints: bool = False
     """True if the member kept no hints for this node when it was stopped, and has not answered
     since its return."""
     silent: bool = False
-    """True if the member got the last question but did not answer."""
+    """True if the last `hello` was sent but got no response."""
     asking: Deferred[None] | None = None
     """Fires when the running handshake ends. None if there is none."""
     timer: IDelayedCall | None = None
@@ -59,19 +57,17 @@ class PeerState:
     appeared: int = 0
     """Number of times that the member has appeared or come back."""
     missed: int = 0
-    """Number of times that this node may have missed something, because it stood still or other
-    members suspected it."""
+    """Counts this node's pauses and suspicions, each of which invalidates handshakes in flight."""
     doubted_until: float = 0.0
     """Time until which the member is not relied on, because a request to it failed."""
     speaks: tuple[int, int] | None = None
-    """The versions of the protocol that the member speaks, as in `NodeInfo`. None if unknown."""
+    """The member's supported protocol range, or None if unknown."""
     problem: str = ""
     """The reason why the member cannot belong to this cluster, or "" if it can."""
     revision: int = 0
-    """The value of `PeerTable.revision` at the last news about the member."""
+    """`PeerTable.revision` at this member's last update."""
     told_time: tuple[float, float] = (0.0, 0.0)
-    """Times of the last question for the member's `NodeInfo` and of its answer, by this node's
-    monotonic clock."""
+    """Monotonic send and receive times of the last `hello`."""
 
     @property
     def is_running(self) -> bool:
@@ -86,11 +82,9 @@ class PeerState:
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
     def clock_ahead(self, wall: float, now: float) -> float:
-        """Return the least number of seconds by which the member's clock is ahead, negative if
-        behind.
+        """Return the member's clock offset (positive if ahead), net of round-trip uncertainty.
 
-        `wall` and `now` are the times of this node's wall clock and monotonic clock. The member
-        read its clock at an unknown moment between the question and the answer.
+        `wall` and `now` are this node's wall clock and monotonic time.
         """
         if self.info is None or not self.info.time:
             return 0.0
@@ -100,7 +94,7 @@ class PeerState:
 
     @property
     def lacks_actor(self) -> bool:
-        """True if the member has not yet told the actor under which it writes."""
+        """True if the member has not reported an actor id yet."""
         return self.info is None or not self.info.actor
 
     @property
@@ -115,7 +109,7 @@ class PeerState:
 
 
 class Dialer(Protocol):
-    """The way to other nodes. `Membership` implements it."""
+    """A factory of peer clients. `Membership` implements it."""
 
     def dial(self, name: str, address: str) -> Peer:
         """Return the peer at an address. `name` is "" if it is not known."""
@@ -130,17 +124,16 @@ class PeerTable:
         self.name, self._protocol, self._clock, self._dialer = name, protocol, clock, dialer
         self.by_name: dict[str, PeerState] = {}
         self.revision = 0
-        """Number of times that there was news about any member."""
+        """Incremented on every update of any member."""
         self.health_revision = 0
-        """Number of times that a health or the layout has changed."""
+        """Incremented when any member's health or the layout changes."""
         self._layout = NONE
         self._holders: set[str] = set()
         """Names of the members that hold hints for this node, or may hold some."""
         self._sorted_holders: tuple[str, ...] | None = ()
-        """The same names, sorted. None if they have changed since they were last asked for."""
+        """Sorted cache of `_holders`, or None if invalidated."""
         self.unmet: set[str] = set()
-        """Names of the members that are up, and that this node has not tried to ask since they
-        appeared or it was away. They may know newer states of buckets and keys."""
+        """Live members with a handshake outstanding, which may have newer bucket metadata."""
         self.returning: set[str] = set()
         """Names of the members that are down according to gossip, but may just have come back."""
 
@@ -191,12 +184,11 @@ class PeerTable:
         return peer
 
     def health(self, name: str) -> PeerHealth:
-        """Return whether this node may use another member."""
         peer = self.by_name.get(name)
         return PeerHealth.AWAY if peer is None else peer.health
 
     def use_layout(self, layout: Layout) -> None:
-        """Take over a new layout, by which other members may hold hints for this node."""
+        """Adopt a new layout and recompute which members may hold hints for this node."""
         self._layout = layout
         self.health_revision += 1
         for peer in self.by_name.values():
@@ -209,7 +201,7 @@ class PeerTable:
         return self._sorted_holders
 
     def apply(self, peer: PeerState, *signs: Sign) -> None:
-        """Change the health of a member by these signs."""
+        """Apply observations to a member's health state machine."""
         before = peer.health
         for each in signs:
             peer.health = peer.health.after(each)
@@ -224,7 +216,7 @@ class PeerTable:
             self._clock.callLater(0, peer.replica.give_up)
 
     def note_hints(self, peer: PeerState) -> None:
-        """Find out anew whether a member may hold hints for this node."""
+        """Recompute whether a member may hold hints for this node."""
         name = peer.member.name
         # At a new address the member has another `PeerState`.
         if self.by_name.get(name) is peer and self._holds_hints(peer) != (name in self._holders):
@@ -232,7 +224,7 @@ class PeerTable:
             self._sorted_holders = None
 
     def forget(self, name: str) -> None:
-        """Forget a member that is gone for good."""
+        """Remove a member that has permanently left."""
         self.by_name.pop(name, None)
         self._protocol.forget(name)
         self.unmet.discard(name)
@@ -251,10 +243,10 @@ class PeerTable:
         return all(holds(peer) for peer in self.by_name.values() if peer.is_running)
 
     def have_all_told(self) -> bool:
-        """Return True if this new node has heard enough members to choose its actor.
+        """Return True if enough members have responded for this new node to choose an actor id.
 
-        A silent member may be the only one that knows an earlier actor of this node. But one that
-        stays unreachable counts as away, provided that at least as many have told what they know.
+        Any member may know an earlier id of this node. Unreachable ones are skipped only if at
+        least half of the live hosts have responded.
         """
         running = [peer for peer in self.by_name.values() if peer.is_running]
         asked = [peer for peer in running if peer.health.is_asked]
@@ -295,10 +287,9 @@ class PeerTable:
         return "Asking the other members for the layout, the buckets and the access keys."
 
     def release_problem(self) -> str:
-        """Return the reason why the release of this node keeps it from joining, or "".
+        """Return why this node's release prevents it from joining, or "".
 
-        It is too new for a member, or too old for all. If only some members are newer, they have to
-        wait, so the nodes that fit to each other can go on.
+        That is the case if it is too new for any member, or too old for all of them.
         """
         oldest, newest = self._protocol.release
         members = [
@@ -313,11 +304,10 @@ class PeerTable:
         return ""
 
     def founders(self, me: RingMember) -> list[RingMember]:
-        """Return the first members of the hosts that found a cluster, if this node has to start it.
+        """Return the initial members of a new cluster if this node must bootstrap it, otherwise [].
 
-        That is the live host whose name comes first. The others must have an actor and no layout.
-        If any of this is not so, the result is empty. It is also empty if this node has heard of a
-        cluster whose members are away.
+        The live host with the lowest name bootstraps, once all others have an actor id and no known
+        member, even one that is down, has a layout.
         """
         if self.absent_cluster():
             return []
@@ -358,12 +348,12 @@ class PeerTable:
         }
 
     def revise(self, peer: PeerState) -> None:
-        """Note that there is news about a member."""
+        """Mark a member's state as updated."""
         self.revision += 1
         peer.revision = self.revision
 
     def listed(self, layout: Layout) -> list[PeerState]:
-        """Return the members that operators see: those that are up or have a part in the layout."""
+        """Return the members shown to operators: those that are up or in the layout."""
         return [
             peer
             for name, peer in self.by_name.items()
@@ -373,9 +363,9 @@ class PeerTable:
     def statuses(
         self, layout: Layout, heard: Mapping[str, float], after: int = -1
     ) -> list[MemberStatus]:
-        """Return the status of each listed member with news after revision `after`.
+        """Return the status of members updated since revision `after`.
 
-        `heard` is the time at which each member last sent a message.
+        `heard` has the time of each member's last message.
         """
         now, found = self._clock.seconds(), []
         for peer in self.listed(layout):
@@ -383,23 +373,22 @@ class PeerTable:
                 name = peer.member.name
                 since = round(now - heard[name], 3) if name in heard else None
                 member = peer.member
-                if peer.health is PeerHealth.UNREACHABLE:  # To people it "does not answer".
+                if peer.health is PeerHealth.UNREACHABLE:  # Shown as unresponsive.
                     member = member.with_liveness(Liveness.SUSPECT)
                 found.append(member_status(member, peer.info, since, layout, peer.told_time))
         return found
 
     def infos(self) -> list[NodeInfo]:
-        """Return the last answers of the other members about themselves."""
+        """Return each member's last `hello` response."""
         return [peer.info for peer in self.by_name.values() if peer.info is not None]
 
     def _holds_hints(self, peer: PeerState) -> bool:
-        """Return True if a member holds hints for this node, or may hold some because it was not
-        asked yet.
+        """Return True if a member holds hints for this node, or has not yet confirmed that it has
+        none.
 
-        A member that is down or unreachable is left out, because nobody can wait for it. A member
-        without a part in the ring holds no hints. Nor does one that was stopped without any: after
-        its start it may gossip for seconds before its host name leads to it, and reads that waited
-        for it would fail.
+        Members that are down, unreachable or outside the ring are excluded. So is one that stopped
+        without hints: after a restart its DNS name may lag, and reads that waited for it would
+        fail.
         """
         is_unknown = not (peer.health.is_greeted or peer.stopped_without_hints)
         return (
@@ -429,8 +418,7 @@ def member_status(
     layout: Layout,
     told_time: tuple[float, float] | None = None,
 ) -> MemberStatus:
-    """Return a member's entry in `/v1/cluster`. `said` is the member's last answer about itself,
-    and `told_time` that of `PeerState`."""
+    """Build a member's entry in `/v1/cluster` from gossip and its last `hello` response, `said`."""
     running = said if member.is_running else None
     return MemberStatus(
         name=member.name,

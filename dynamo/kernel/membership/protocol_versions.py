@@ -1,8 +1,7 @@
-"""Which versions of the protocol the members speak, and so which one this node may use.
+"""Protocol version negotiation for clusters with mixed releases.
 
-A member publishes its newest version by gossip. So a node also learns it of members that it cannot
-reach, and notices at once if a member comes back with an older release. Releases before 0.2.0
-publish nothing, and are told apart by their answer in the handshake.
+Members advertise their newest version by gossip, so downgrades and unreachable members are covered.
+Releases before 0.2.0 advertise nothing and are identified by their handshake.
 """
 
 from __future__ import annotations
@@ -33,10 +32,9 @@ log = make_logger()
 
 
 class ProtocolVersions:
-    """The versions of this node, called `name`, and of the other members.
+    """Tracks the protocol versions of this node and the other members.
 
-    `release` has the oldest and the newest version that this program speaks. `retaining` is
-    `BucketTable.retaining`.
+    `release` is the range that this release supports. `retaining` is `BucketTable.retaining`.
     """
 
     def __init__(
@@ -52,7 +50,7 @@ class ProtocolVersions:
         self._raised, known = store.load()
         self._members = known.members
         self.met = known.met
-        """The versions of the releases before 0.2.0 that members of this cluster have run."""
+        """The protocol versions older than release 0.2.0 that this cluster has ever run."""
         self._counted: Layout | None = None
         """The layout for which `_common` holds. None if a member's version has changed since."""
         self._common = UNKNOWN
@@ -60,25 +58,26 @@ class ProtocolVersions:
 
     @property
     def oldest(self) -> int:
-        """The oldest version that this node accepts of members, whatever the ring is."""
+        """The permanent minimum protocol version that this node requires of members."""
         return max(self.release[0], self._raised)
 
     @property
     def _needed(self) -> int:
-        """The version that members need now, or `UNKNOWN`."""
+        """The minimum protocol version that the features now in use require, or `UNKNOWN`."""
         return max(self._needed_by_ring, RETAINED_BUCKETS if self._retaining else UNKNOWN)
 
     @property
     def _needed_by_ring(self) -> int:
-        """A host with several members or with disks raises this only while the ring has them."""
+        """The minimum protocol version, raised while the ring has multi-process or multi-disk
+        hosts."""
         layout = self._layouts.layout
         for_processes = HOSTS_AND_FEEDS if layout.has_further_members else UNKNOWN
         return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
 
     @property
     def speaks(self) -> tuple[int, int]:
-        """The oldest and the newest version that this node tells others."""
-        # The release with version 2 takes itself for version 1, and must not find this one too new.
+        """The protocol range that this node advertises."""
+        # Protocol 2 nodes identify as version 1, and must not reject this node as too new.
         is_hidden = self._needed <= RESERVED_DOTS
         return self.release if is_hidden else (max(self.oldest, self._needed), self.release[1])
 
@@ -91,17 +90,17 @@ class ProtocolVersions:
 
     @property
     def has_had_first_release(self) -> bool:
-        """True if the first release has founded this cluster, or was a member of it."""
+        """True if any member of this cluster has ever run the first release."""
         layout = self._layouts.layout
-        # Its layouts have no key. A later one may have their birth as its key.
+        # That release's layouts have no shared key; upgraded ones use the numeric lineage id.
         lacks_key = layout.version > 0 and layout.shared_key.isdigit()
         return lacks_key or FORWARDED_WRITES in self.met
 
     def all_speak(self, version: int) -> bool:
-        """Return True if all members of the ring speak `version`. Each request may ask this.
+        """Return True if all ring members support protocol `version`. The result is cached.
 
         A member that is down counts with its last known version. The result is False while that is
-        unknown, or while there is no ring. After `raise_oldest(version)` it is always True.
+        unknown or there is no ring, and always True after `raise_oldest(version)`.
         """
         layout = self._layouts.layout
         if layout is not self._counted:
@@ -133,12 +132,12 @@ class ProtocolVersions:
             self._raised, self._counted = max(self._raised, version), None
 
     def is_refused(self, name: str) -> bool:
-        """Return True if a member is known to be too old since `raise_oldest`, or for the ring."""
+        """Return True if a member's protocol version is known to be below the required minimum."""
         needed = self._needed
         return needed > UNKNOWN and UNKNOWN < self.version_of(name) < needed
 
     def why_unlike(self, hello: NodeInfo, my_release: str) -> str:
-        """Return why this node cannot work with the member that said `hello`, or "" if it can."""
+        """Return why this member's release is incompatible with this node, or ""."""
         (oldest, newest), runs = hello.versions, f"runs release {hello.version or '0.1'}"
         if newest < self.release[0] or self.release[1] < oldest:
             word = "old" if newest < self.release[0] else "new"
@@ -169,7 +168,7 @@ class ProtocolVersions:
         return ""
 
     def note_record(self, member: MemberRecord) -> None:
-        """Take over the version that gossip tells of a member."""
+        """Record the protocol version that a member advertises by gossip."""
         newest, known = decode_version(member.meta), self._members.get(member.name)
         if known is not None and known.identity == member.identity:
             if member.incarnation < known.incarnation:
@@ -179,7 +178,7 @@ class ProtocolVersions:
         self._note(member, newest)
 
     async def note_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
-        """Take over what a member of this cluster has said in a handshake."""
+        """Record the protocol versions in a member's handshake, and adopt its minimum."""
         newest = hello.versions[1]
         if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
             self._note(member, newest)
@@ -194,16 +193,13 @@ class ProtocolVersions:
                 await self.raise_oldest(hello.format)
 
     def forget(self, name: str) -> None:
-        """Forget a member that is gone for good."""
         if self._members.pop(name, None) is not None:
             self._counted = None
             self._save()
 
     def _likely_version(self) -> int:
-        """Return the version of a member with a release before 0.2.0 that has not answered yet.
-
-        A cluster has only one of these releases at a time.
-        """
+        """Guess the protocol of a pre-0.2.0 member before its handshake; only one is in use at a
+        time."""
         is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
         return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
 
@@ -216,7 +212,7 @@ class ProtocolVersions:
             self._save()
 
     def _save(self) -> None:
-        """Store the versions. News that arrives during a commit shares the next one."""
+        """Persist the members' versions, coalescing updates that arrive during a commit."""
         self._is_unsaved = self._is_saving
         if not self._is_saving:
             self._is_saving = True

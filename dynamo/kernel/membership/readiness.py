@@ -1,12 +1,9 @@
 """The conditions under which a node serves requests.
 
-- A node serves once it knows the layout and has an actor, the name in the dots of its writes.
-  Before that it must have asked every live member. A member that appears later does not interrupt
-  it.
-- A new data directory gets an actor that no member has seen under the node's name. So the node
-  waits for the answers of all live members first.
-- A node that knows that it has missed a change of buckets or keys serves no client until it has
-  caught up (`dynamo.kernel.membership.local_health`).
+- It has the layout and an actor id, and has attempted a handshake with every live member.
+- With a new data directory, it has heard from all live members, to avoid reusing an actor id.
+- It has caught up with any metadata change that it knows it missed
+  (`dynamo.kernel.membership.local_health`).
 """
 
 from __future__ import annotations
@@ -27,20 +24,19 @@ from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_names
 
 SEEDS_S = 10.0
-"""Seconds that the only member of a ring waits for its seeds after a start. Then it goes on alone,
-because the seeds may be gone for good."""
+"""Seconds that a single-member ring waits for its seeds at startup before serving without them."""
 
 log = make_logger()
 
 
 class Readiness:
-    """The way of one process from its start to serving."""
+    """Drives a process through startup and decides whether it may serve requests."""
 
     trouble = ""
-    """The reason why this node serves no more requests for good, or ""."""
+    """Why this node has permanently stopped serving, or ""."""
 
     contended = ""
-    """A sentence that says that another live node has this node's name, or ""."""
+    """The error message if another live node uses this node's name, or ""."""
 
     _began = _stopped = _is_alone = False
 
@@ -59,7 +55,7 @@ class Readiness:
         self.rollback = RollbackDetector(opened, identity, gossip, rng)
 
     def start(self) -> None:
-        """Begin to look whether this node can serve. Gossip must have started."""
+        """Begin evaluating readiness. Gossip must have started."""
         self.update()
         self._layouts.start()
         if self._layouts.layout.names() == (self._name,):
@@ -78,7 +74,7 @@ class Readiness:
         return is_ready and self._layouts.layout.version > 0
 
     def why_not_joined(self) -> str:
-        """Return one sentence that says what this node waits for, or ""."""
+        """Return a human-readable reason why this node is not ready, or ""."""
         if self.trouble:
             return self.trouble
         if self.joined:
@@ -112,14 +108,14 @@ class Readiness:
         # A node with a layout belongs to a cluster, even if no other member has answered since its
         # start. An operator may remove those that are gone for good.
         belongs = self._swim.joined or self._layouts.layout.version > 0
-        # A node that nobody can reach founds and joins no ring, because it could keep no copies.
+        # An unreachable node could store no replicas, so it must not bootstrap or join a ring.
         is_useless = not self._layouts.layout.knows(self._name) and self._own.is_shut_out
         return self._began and not self.trouble and belongs and not is_useless
 
     def update(self, peer: PeerState | None = None) -> None:
-        """Bring this node closer to serving, after news about `peer`, or about any member if None.
+        """Advance startup after an update of `peer` (None: any member).
 
-        This may choose its actor or start a new actor epoch.
+        This may allocate an actor id or start a new actor epoch.
         """
         learnt = [peer] if peer is not None else self._peers.by_name.values()
         for hello in (hellos := [peer.info for peer in learnt if peer.info is not None]):

@@ -1,18 +1,13 @@
-"""The check whether this node's disk was reset to an earlier state, before the node serves.
+"""Checks at startup whether this node's disk was rolled back, for example to a snapshot.
 
-A data directory counts its commits, and peers remember the highest number they have seen
-(`dynamo.kernel.wire.commit_watermarks`). In the handshake at each start they report it. If a peer
-saw a later commit in an earlier start, the disk was reset, for example to a snapshot. Then the node
-does not know which dots it has given out. So it starts a new actor epoch, and copies what it has
-lost from the other owners. It does the same on a disk that returns after another has replaced it.
+Peers report the highest commit that they saw from this node
+(`dynamo.kernel.wire.commit_watermarks`). If the disk is behind, or was replaced in between, the
+node no longer knows which dots it issued. It starts a new actor epoch and recovers the lost data
+from other replicas.
 
-If a live member does not answer, the node cannot know. It starts a new actor epoch as a
-precaution. It copies nothing yet, because its disk was most likely never reset. Until the silent
-member answers or is held dead, every read here waits for its answer too. If the member then
-reports a later commit, the node copies what it has lost.
-
-The only member of a ring takes the same precaution if its seeds do not answer. They may be members
-that joined after the state of its disk.
+If a live member, or the seeds of a single-member ring, do not respond, the node starts a new epoch
+as a precaution but defers recovery. Reads then also wait for that member, until it responds or is
+declared dead.
 """
 
 from __future__ import annotations
@@ -52,10 +47,10 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class RollbackDetector:
-    """The check during one start of a node."""
+    """The disk rollback check for one process start."""
 
     _opened: MessageOrigin
-    """This node's disk, as this process found it."""
+    """The disk's commit number and incarnation at startup."""
     _identity: NodeIdentity
     _gossip: GossipProtocol
     _rng: Random
@@ -65,16 +60,15 @@ class RollbackDetector:
     doubted: bool = False
     """True if the node has started a new actor epoch, for certain or as a precaution."""
     found: bool = False
-    """True if the disk was certainly reset, and the node has started a new actor epoch."""
+    """True if a rollback was confirmed and a new actor epoch is stored."""
 
     def renew_epoch_if_reset(
         self, hellos: Iterable[NodeInfo], *, silent: bool = False
     ) -> Deferred[None] | None:
-        """Start a new actor epoch if the disk was reset, or if that cannot be ruled out. The result
-        fires when it is stored, and is None if this call starts none.
+        """Start a new actor epoch if a rollback is confirmed or cannot be ruled out.
 
-        `hellos` are the answers of the peers. `silent` is True if the node is about to serve
-        although a live member has not answered.
+        `silent` means that a live member has not responded. Return a Deferred that fires when the
+        epoch is stored, or None if none is needed.
         """
         if self.is_renewing or self.found:
             return None
@@ -99,12 +93,11 @@ class RollbackDetector:
         self._fault.succeeded()
 
     async def _renew(self, sure: bool) -> None:
-        """Store an actor epoch with a random number, so that no dot is used twice.
+        """Persist a random actor epoch, so that no dot is issued twice.
 
-        A node that was certainly reset (`sure`) may have forgotten a vote on the next layout. So
-        its vote then counts only if all members vote. A mere suspicion does not restrict the vote.
-        If it did, all nodes could be suspicious at once, and no layout could be decided while one
-        is down.
+        After a confirmed rollback (`sure`) the node may have lost Paxos promises, so its layout
+        vote counts only if all members vote. A mere suspicion does not restrict the vote, because
+        all nodes could suspect at once and block consensus.
         """
         identity, actor_epoch = self._identity, random_epoch(self._rng)
         if sure:

@@ -17,24 +17,22 @@ from dynamo.kernel.membership.peer_table import Dialer
 
 @attrs.define(eq=False)
 class TcpFallback:
-    """The questions that gossip asks over peer HTTP, which also work if UDP is blocked."""
+    """Gossip probes and push-pull over HTTP, which work even if UDP is blocked."""
 
     dialer: Dialer
     timeout: float
-    """Limit for one question, in seconds."""
     cluster: str
-    """Name of this node's cluster."""
     dropped: Counter[str]
     """Number of unusable states received, by reason."""
     refusal: str = ""
-    """The reason why the last member that was asked refuses this node, or "" if it does not."""
+    """Why the last push-pull was rejected by its peer, or ""."""
 
     async def probe(self, member: MemberRecord) -> Outcome:
         """Ask the process at a member's address for its name."""
         try:
             hello = await self.dialer.dial(member.name, member.address).hello(self.timeout)
         except PeerUnreachable as error:
-            # If the question could not even be sent, nothing listens at the address.
+            # A refused connection means that nothing listens at the address.
             return "failed" if error.sent else "refused"
         except DynamoError:
             return "failed"
@@ -42,7 +40,7 @@ class TcpFallback:
         return "answered" if same else "other"
 
     async def exchange(self, effect: ExchangeState, state: State) -> State:
-        """Send a full state, and return the peer's. Raises `PeerFault`."""
+        """Exchange full membership state with a peer. Raises `PeerFault`."""
         replica = self.dialer.dial(effect.name, effect.address)
         try:
             body = await replica.exchange_state(encode_state(state), self.timeout)

@@ -1,7 +1,7 @@
-"""The data model. Nothing here does I/O.
+"""The data model, free of I/O.
 
-record        the versions of a key, their vector clocks, and how replicas merge them
-bucket        the state of a bucket name, and its merge
-hybrid_clock  the stamps that say which version is the newest
-formats/      the data of features, as far as the kernel has to read it
+- `record`: a key's versions and vector clock, and how replicas merge them.
+- `bucket`: bucket metadata and its merge.
+- `hybrid_clock`: timestamps for last-write-wins.
+- `formats`: the stored formats of features that the kernel must understand.
 """

@@ -1,13 +1,10 @@
-"""The names of actors, under which nodes sign their writes.
+"""Actor ids: the identities under which nodes appear in vector clocks.
 
-A name begins with the node's name. Up to three numbers follow: the disk, the actor epoch and the
-slot of a reserved dot, as in `n1~2~3~4`. The first disk, the first epoch and the first slot need no
-number, so a name may be just `n1`.
+An id is the node name followed by up to three numbers: disk, epoch and reservation slot, as in
+`n1~2~3~4`. Trailing first values are omitted, so an id may be just `n1`.
 
-A node with an empty data directory cannot always know under which names it wrote before. The other
-members may be out of reach, or may have lost their disks too. So the numbers of its epochs begin at
-a random place. Such a number says nothing to a person, so answers to clients leave it out where the
-names stay distinct (`short_names`).
+A node with an empty data directory cannot always learn which ids it used before, so its epochs
+start at a random base. Responses to clients omit that base where ids stay distinct (`short_names`).
 """
 
 from __future__ import annotations
@@ -17,11 +14,11 @@ from collections.abc import Iterable
 from random import Random
 
 _EPOCHS = 1 << 20
-"""Epochs from one random place to the next. A node starts a new epoch only when it loses a record
-or restarts after a crash, so it never uses so many."""
+"""Spacing of the random epoch bases. Only a crash or a lost record starts a new epoch, so a node
+never exhausts its range."""
 
 _PLACES = (1 << 12, 1 << 31)
-"""The range of random places. Epochs below the first one were not drawn by `random_epoch`."""
+"""Range of the random base, in units of `_EPOCHS`. Lower epochs predate `random_epoch`."""
 
 
 def random_epoch(rng: Random) -> int:
@@ -30,7 +27,7 @@ def random_epoch(rng: Random) -> int:
 
 
 def node_of(actor: str) -> str:
-    """Return the name of the node that signs as `actor`."""
+    """Return the name of the node that owns this actor id."""
     return actor.partition("~")[0]
 
 
@@ -46,8 +43,8 @@ def short_names(actors: Iterable[str]) -> dict[str, str]:
 
 def _without_place(actor: str) -> str:
     node, *numbers = actor.split("~")
-    # A copy from a deleted bucket also has that bucket's id in its name, which is no number
-    # (`dynamo.kernel.model.isolated_writes`). Such a name stays as it is.
+    # Actors carried over from a deleted bucket contain its id
+    # (`dynamo.kernel.model.isolated_writes`) and are not shortened.
     if len(numbers) not in (2, 3) or not all(map(str.isdecimal, numbers)):
         return actor
     disk, epoch, *slot = numbers

@@ -1,28 +1,18 @@
-"""The state of a bucket name, and how nodes merge different states of it.
+"""Bucket metadata, replicated to every member as a state-based CRDT.
 
-A bucket name can be created, deleted and created again. Each creation starts a new *generation*,
-and deleting marks the current generation as deleted. Keys are stored under an id that is derived
-from the name and the generation.
+Each creation of a bucket name starts a new *generation*. Keys are stored under a bucket id derived
+from name and generation, so concurrent creations yield the same bucket, and a late delete affects
+only its own generation.
 
-If two clients create the same bucket at once, both make the same generation with the same id. Their
-files land in the same place, and a merge never undoes the success of either.
+`Bucket.merge` is a lattice join: the higher generation wins, then deletion, then the later
+creation, then the later timestamp. Updates may arrive late, repeatedly and in any order.
 
-`Bucket.merge` is the join of a lattice. The higher generation wins, then the deleted state, then
-the later creation, then the later stamp. So nodes can receive changes late, twice or in any order,
-and still agree. An old delete ends only the generation that it was meant for.
+A failed creation may surface much later, and must not undo newer changes. A creation therefore
+first records its *intent* on a majority, and later changes rank above the latest intent.
 
-A creation may fail half-way and arrive much later, when another creation of the same generation is
-in use. It must not undo the changes made since. So a request first tells most members its *intent*
-to create the bucket, with its stamp. A change ranks its own creation above the latest intent.
-
-A client that got no answer may repeat a change with the same retry key. So a state remembers the
-last changes that had one (`Bucket.changes`), also those of earlier generations.
-
-The *documents* of a bucket, such as its rules for lifecycle, each have a stamp of their own. All
-other properties share one. So *ballots* order the requests that change a bucket, and a state
-remembers the latest ballot.
-
-A state also lists the deleted generations whose data is *retained*, so that they can be undeleted
+Configuration entries (*documents*), such as lifecycle rules, have individual timestamps. The other
+properties share one, so *ballots* serialise changes. The state also remembers recent idempotency
+keys (`Bucket.changes`) and the deleted generations that can still be undeleted
 (`dynamo.kernel.model.retention`).
 """
 
@@ -40,44 +30,41 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import RETRIED_MS
 
 BUCKET_ID_BYTES = 8
-"""Length of a bucket id."""
 
 GENERATIONS_MAX = 100_000
-"""Number of times that a bucket name can be created. A node remembers every deleted generation, so
-a false state from outside must not name more of them than fit into memory."""
+"""How often a bucket name can be created. Nodes track every deleted generation, so this bounds the
+memory that a corrupt message can consume."""
 
 
 CLOSING = "closing"
-"""Name of the document of a bucket that is being deleted unless it has files
+"""The configuration entry that blocks writes while a delete checks that the bucket is empty
 (`dynamo.kernel.coordinator.buckets.bucket_closing`)."""
 
 DELETION = "deletion"
-"""Name of the document which says that such a bucket was found empty, and that members are told
-that it is deleted."""
+"""The configuration entry that records that the bucket was empty and its deletion has begun."""
 
 ENTRY_MARK = "\0"
-"""First character of names that are no buckets. All members replicate these entries as they do
-buckets. They hold access keys and rights (`dynamo.features.access.rules.entries`)."""
+"""Name prefix of system entries, such as access keys and permissions, which are replicated in the
+bucket table (`dynamo.features.access.rules.entries`)."""
 
 
 CHANGES_MAX = 16
-"""Number of changes that a bucket's state remembers because clients may repeat them."""
+"""Number of idempotency keys that a bucket's metadata remembers."""
 
 INTENT = b"create"
-"""The id under which `Bucket.changes` has the stamp of the latest intent to create the bucket."""
+"""The key in `Bucket.changes` of the latest announced intent to create the bucket."""
 
 BALLOT = b"turn"
-"""The id under which `Bucket.changes` has the latest ballot to change the bucket
-(`dynamo.kernel.coordinator.buckets.bucket_ballots`)."""
+"""The key in `Bucket.changes` of the latest ballot for changing the bucket."""
 
 _PROPERTIES = ""
-"""Among the names of documents, this one stands for all other properties of a bucket."""
+"""A pseudo document name that refers to all properties other than documents."""
 
 DOCUMENTS_BYTES_MAX = 128 * 1024
-"""Size of all documents of a bucket together, in bytes. Every member keeps them in memory."""
+"""Size limit for a bucket's configuration documents together. Every member holds them in memory."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""Size of the bucket states in one message, in bytes, if there are several."""
+"""Size limit for a message with the metadata of several buckets."""
 
 PAGE_BUCKETS_MAX = 500
 
@@ -89,7 +76,7 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
     """The settings of a bucket. `None` means the cluster's default."""
 
     n: int | None = None
-    """Copies of each file."""
+    """Replication factor."""
 
     r: int | Literal["quorum"] | None = None
     """Replicas that must answer a read."""
@@ -98,31 +85,31 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
     """Replicas that must acknowledge a write."""
 
     conflicts: Literal["siblings", "latest"] = "siblings"
-    """Keep concurrent versions as siblings, or only the latest one."""
+    """Conflict resolution: keep siblings, or last-write-wins."""
 
     quorum: Literal["sloppy", "strict"] | None = None
 
     public: Literal["read", "list"] | None = None
-    """The right of clients without a key: to read files, or also to list them. None is no right."""
+    """Anonymous access: read files, also list them, or none."""
 
     owner: str = ""
-    """Id of the access key that made the bucket, "" if it was made without one."""
+    """Id of the access key that created the bucket, or ""."""
 
     entry: bytes = b""
-    """Content of an entry that is no bucket."""
+    """The payload of a system entry (`ENTRY_MARK`)."""
 
     documents: Documents = ()
-    """Pieces of configuration that only some APIs know."""
+    """Feature configuration, such as lifecycle rules or the bucket policy."""
 
     max_bytes: int | None = None
-    """Size in bytes that the files of the bucket may have together. None means no limit."""
+    """Quota in bytes, or None."""
 
     def document(self, name: str) -> str:
-        """Return the text of a document, "" if there is none."""
+        """Return the configuration document with this name, or ""."""
         return text_of(self.documents, name) if self.documents else ""
 
     def with_documents(self, stamp: int, texts: Mapping[str, str]) -> BucketProperties:
-        """Return the properties with other texts for some documents. The text "" deletes one."""
+        """Return a copy with these configuration documents replaced. "" deletes one."""
         changed = make_documents(texts, stamp)
         return msgspec.structs.replace(self, documents=join_documents(self.documents, changed))
 
@@ -131,27 +118,27 @@ class RetainedBucket(msgspec.Struct, frozen=True, array_like=True):
     """A deleted generation whose data the members still store and repair."""
 
     bucket: Bucket
-    """Its last state before the deletion."""
+    """The bucket's metadata just before the deletion."""
 
     stamp: int
-    """The stamp of the deletion."""
+    """The timestamp of the deletion."""
 
     until_ms: int
     """The end of the grace period in milliseconds since the epoch, 0 if there is none."""
 
     @property
     def generation(self) -> int:
-        """Return the generation that was deleted."""
         return self.bucket.generation
 
 
 class BucketVote(msgspec.Struct, frozen=True, array_like=True):
-    """The Paxos state of a name (`dynamo.kernel.coordinator.buckets.bucket_consensus`)."""
+    """Paxos acceptor state for a bucket name
+    (`dynamo.kernel.coordinator.buckets.bucket_consensus`)."""
 
     promised: tuple[int, bytes] = (0, b"")
     accepted: tuple[int, bytes] = (0, b"")
     proposal: Bucket | None = None
-    """The state that the ballot `accepted` proposes. None once it has taken effect."""
+    """The value of the accepted ballot, or None once it has been applied."""
 
     def merge(self, other: BucketVote) -> BucketVote:
         """Return the highest promise with the latest proposal."""
@@ -160,7 +147,7 @@ class BucketVote(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """A state of a bucket name."""
+    """The replicated metadata of a bucket name, whether or not the bucket exists."""
 
     name: str
     generation: int = 0
@@ -176,14 +163,13 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     properties: BucketProperties = BucketProperties()
 
     changes: Changes = ()
-    """Ids of the last changes that clients may repeat, each with its stamp. Creating and deleting
-    the bucket are changes too."""
+    """(id, timestamp) of recent idempotent changes, including creations and deletions."""
 
     since: int = 0
-    """Stamp of the deletion of the generation before this one, 0 if there was none."""
+    """Timestamp of the previous generation's deletion, or 0."""
 
     made: int = 0
-    """Stamp of the creation of this generation. A change raises it above that of a rival."""
+    """Creation timestamp. A change raises it above that of any competing creation."""
 
     data_generation: int = 0
     """After an undelete, the earlier generation whose bucket id this one uses. Otherwise 0."""
@@ -200,15 +186,13 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def is_entry(self) -> bool:
-        """Return True if this is no bucket, but an entry that is replicated like one."""
+        """Return True for a system entry, such as an access key, as opposed to a bucket."""
         return self.name.startswith(ENTRY_MARK)
 
     @property
     def is_in_doubt(self) -> bool:
-        """Return True if a deletion of this generation, which was empty, may have failed.
-
-        Its message may still wait in the socket of a member that sleeps.
-        """
+        """Return True if an attempted deletion of this bucket may still arrive at a paused
+        member."""
         documents = self.properties.documents
         return any(each.name == DELETION and each.stamp > self.made for each in documents)
 
@@ -219,10 +203,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def emptied_ms(self) -> int:
-        """Return the time of the last deletion, in milliseconds since the epoch.
+        """Return the Unix time in ms of the last deletion, or of the creation if there was none.
 
-        If the bucket was never deleted, this is the time of its creation. A file that was written
-        later belongs to the present generation (`dynamo.kernel.model.isolated_writes`).
+        Files written later belong to the current generation
+        (`dynamo.kernel.model.isolated_writes`).
         """
         stamp = self.stamp if self.deleted else self.since
         return wall_ms_of(stamp) if stamp else self.created_ms
@@ -243,48 +227,47 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return found | {self.bucket_id: self} if self.is_there else found
 
     def without_history(self) -> Bucket:
-        """Return only the part of the state that describes this generation."""
+        """Return a copy without idempotency keys, retained generations and Paxos state."""
         return msgspec.structs.replace(self, changes=(), retained=(), vote=BucketVote())
 
     def with_vote(self, vote: BucketVote) -> Bucket:
-        """Return the same state, merged with a vote."""
+        """Return a copy with `vote` merged into the Paxos state."""
         return msgspec.structs.replace(self, vote=self.vote.merge(vote))
 
     @property
     def last_stamp(self) -> int:
-        """Return the stamp that the next creation, change or deletion has to exceed."""
+        """Return the timestamp that the next creation, change or deletion must exceed."""
         return max(self.stamp, self._made_unrivalled)
 
     @property
     def revision(self) -> int:
-        """Return the highest stamp of the properties and the documents."""
+        """Return the newest timestamp of any property or configuration document."""
         return max([self.stamp, *(each.stamp for each in self.properties.documents)])
 
     @property
     def last_ballot(self) -> int:
-        """Return the stamp that the next ballot to change the bucket has to exceed."""
+        """Return the timestamp that the next ballot for changing the bucket must exceed."""
         return max(self.last_stamp, self.revision, dict(self.changes).get(BALLOT, 0))
 
     @property
     def _made_unrivalled(self) -> int:
-        """The stamp with which this creation ranks above all others that were intended.
+        """A creation timestamp that outranks every announced competing creation.
 
-        All nodes that know the same intent get the same result, so their documents still merge.
+        It is deterministic, so changes made on different nodes still merge.
         """
         intended = dict(self.changes).get(INTENT, 0)
         return intended + 1 if intended > self.made else self.made
 
     @property
     def _origin(self) -> tuple[int, int]:
-        """The generation and the creation that a state comes from."""
         return self.generation, self.made
 
     def intend(self, stamp: int) -> Bucket:
-        """Return the same state, which says that a creation with this stamp may follow."""
+        """Return a copy that records the intent to create the bucket at this timestamp."""
         return self.with_change(INTENT, stamp)
 
     def with_ballot(self, stamp: int) -> Bucket:
-        """Return the same state, which says that a change with this stamp may follow."""
+        """Return a copy that records a ballot for a change at this timestamp."""
         taken = self.with_change(BALLOT, stamp)
         if taken._made_unrivalled == self._made_unrivalled:
             return taken
@@ -292,22 +275,23 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(taken, made=self._made_unrivalled)
 
     def is_like(self, other: Bucket) -> bool:
-        """Return True if two states differ at most in the changes that they remember."""
+        """Return True if the two states are equal apart from `changes`."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
     def has_overtaken(self, changed: Bucket, ballot: int) -> bool:
-        """Return True if this state knows of a request that may undo the change of a ballot."""
+        """Return True if a later ballot or creation may overwrite the change made under
+        `ballot`."""
         if self.generations_gone >= changed.generation:
             return False  # The change counts as made before the deletion.
         return self.last_ballot > ballot or self.made > changed.made
 
     def parts_of(self, stamp: int) -> frozenset[str]:
-        """Return the names of the parts that the change with this stamp has set, for `restamp`."""
+        """Return the names of the documents (and `_PROPERTIES`) last changed at this timestamp."""
         stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}
         return frozenset(name for name, each in stamps.items() if each == stamp)
 
     def restamp(self, parts: frozenset[str], stamp: int) -> Bucket:
-        """Return the same state with a later stamp for these parts."""
+        """Return a copy in which `parts`, as returned by `parts_of`, have a new timestamp."""
         texts = {name: self.properties.document(name) for name in parts - {_PROPERTIES}}
         return msgspec.structs.replace(
             self,
@@ -332,19 +316,16 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         )
 
     def change(self, stamp: int, properties: BucketProperties) -> Bucket:
-        """Return the same generation with other properties."""
         made = self._made_unrivalled
         return msgspec.structs.replace(self, stamp=stamp, properties=properties, made=made)
 
     def delete(self, stamp: int) -> Bucket:
-        """Return the same generation, marked as deleted."""
         return msgspec.structs.replace(self, stamp=stamp, deleted=True)
 
     def restore(self) -> Bucket:
-        """Return the state that makes a deleted bucket again, with the properties that it had.
+        """Recreate a deleted bucket with its old properties, as of the moment of deletion.
 
-        All nodes return the same state, so it does no harm if several of them do this. It counts as
-        created at the moment of the deletion.
+        The result is deterministic, so several nodes may do this concurrently.
         """
         stamp = self.stamp + 1
         properties = self.properties
@@ -353,14 +334,11 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self.create(stamp, wall_ms_of(self.stamp), properties)
 
     def with_change(self, write: bytes, stamp: int) -> Bucket:
-        """Return the same state, which remembers the change with the id `write`."""
+        """Return a copy that remembers the idempotent change with the id `write`."""
         return self.merge(msgspec.structs.replace(self, changes=((write, stamp),)))
 
     def merge(self, other: Bucket) -> Bucket:
-        """Return the later of two states of the same name, with the later text of each document.
-
-        It remembers the changes of both.
-        """
+        """Return the join of two states: the later one, with the newest value of each document."""
         latest = self._merge(other)
         if self.retained or other.retained or self.vote != other.vote:
             retained, vote = _join_retained(self, other), self.vote.merge(other.vote)
@@ -400,15 +378,15 @@ def _join_retained(first: Bucket, second: Bucket) -> tuple[RetainedBucket, ...]:
 
 
 def _join_changes(mine: Changes, theirs: Changes) -> Changes:
-    """Return the last changes of both, as long as clients may repeat them."""
-    joined = dict(sorted({*mine, *theirs}))  # Of two stamps for one change, this keeps the later.
+    """Merge two histories of idempotent changes, dropping expired and excess entries."""
+    joined = dict(sorted({*mine, *theirs}))  # Keeps the later timestamp of a duplicate.
     found = sorted(joined.items(), key=lambda item: (item[1], item[0]))[-CHANGES_MAX:]
     oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
     return tuple(sorted(item for item in found if item[1] >= oldest))
 
 
 def describe_name(name: str) -> str:
-    """Return what a name stands for, in a few words for a log line or an error."""
+    """Describe a bucket table name for a log line or an error."""
     return "an access key" if name.startswith(ENTRY_MARK) else f"bucket {name!r}"
 
 
@@ -419,10 +397,9 @@ def _bucket_id(generation: int, name: str) -> bytes:
 
 
 class Claims:
-    """Claims of requests on the next generation of a bucket, as one node grants them.
+    """Short leases that let one request at a time create or change a bucket.
 
-    A claim expires after `seconds`, so that a failed request does not block the name for long. A
-    claim on the next change has the bucket's revision in place of a generation.
+    A lease expires after `seconds`. For a change, the bucket's revision serves as the generation.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -434,10 +411,9 @@ class Claims:
         return len(self._held)
 
     def grant(self, name: str, generation: int, request: str, now: float) -> bool:
-        """Return True if no other request has a claim on this generation or a later one.
+        """Grant the lease unless another request holds one for this or a later generation.
 
-        `request` is unique. If the same request asks again, the answer is the same, but its claim
-        is not prolonged.
+        Repeating a request gives the same result but does not extend its lease.
         """
         # All claims last equally long, so the oldest one expires first.
         while self._held and next(iter(self._held.values()))[2] <= now:
@@ -451,7 +427,7 @@ class Claims:
 
 
 def first_page(buckets: Iterable[Bucket]) -> tuple[Bucket, ...]:
-    """Return the first of these buckets, as many as fit into one message. It is at least one."""
+    """Return the longest prefix of `buckets` that fits into one message, at least one bucket."""
     page: list[Bucket] = []
     size = 0
     for bucket in buckets:
@@ -469,8 +445,8 @@ def _text_size(state: Bucket) -> int:
 
 
 def _order(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
-    # If all else is equal, the encoded state decides, so that all nodes choose alike. The documents
-    # come last, because the merge of two living states joins them.
+    # The encoding breaks ties deterministically. Documents come last, because they are merged
+    # individually.
     bucket = msgspec.structs.replace(bucket, retained=(), vote=BucketVote())
     documents = bucket.properties.documents
     if documents:

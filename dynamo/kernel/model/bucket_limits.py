@@ -1,7 +1,6 @@
-"""The limits for buckets, their settings and their rights.
+"""Limits on the number of buckets, and on the memory for their configuration and permissions.
 
-Every member keeps the states of all buckets and rights in memory. Deleted ones do not count.
-Otherwise a cluster that has deleted many buckets could make no more.
+Deleted entries do not count; otherwise past deletions would eventually block new buckets.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import bucket_id_of_right
 
 STATE_BYTES = 1000
-"""Memory that a state takes without its texts, measured with CPython 3.12."""
+"""Fixed memory overhead of one bucket table entry, measured with CPython 3.12."""
 
 
 def size_of(state: Bucket) -> int:
-    """Return about how many bytes of memory the state of a bucket or right takes, 0 if deleted."""
+    """Estimate the memory used by a bucket's or permission's entry; 0 if it is deleted."""
     if state.deleted:
         return 0
     texts = sum(len(each.name) + len(each.text.encode()) for each in state.properties.documents)
@@ -27,7 +26,7 @@ def size_of(state: Bucket) -> int:
 
 
 def bucket_id_of(state: Bucket) -> bytes | None:
-    """Return the id of a bucket, or of the bucket that a right is for. Other entries have none."""
+    """Return the bucket id that a bucket or permission entry refers to, otherwise None."""
     return bucket_id_of_right(state.name) if state.is_entry else state.bucket_id
 
 
@@ -36,30 +35,27 @@ class BucketLimits:
     """The limits for all buckets together, and for those of one access key."""
 
     buckets: int
-    """Buckets of the cluster."""
 
     buckets_per_key: int
-    """Buckets that one access key may own."""
 
     settings_bytes: int
-    """Memory for all buckets with their settings and rights."""
+    """Memory budget for all buckets' configuration and permissions."""
 
     key_share: float
-    """The part of `settings_bytes` that the buckets of one access key may take."""
+    """Fraction of `settings_bytes` available to the buckets of one access key."""
 
     def require_room(
         self, buckets: Mapping[bytes, Bucket], sizes: Mapping[bytes, int], old: Bucket, new: Bucket
     ) -> None:
-        """Raise `TooManyBuckets` or `SettingsFull` if `new` may not take the place of `old`.
+        """Raise `TooManyBuckets` or `SettingsFull` if replacing `old` by `new` exceeds a limit.
 
-        `buckets` are those that exist, by bucket id. `sizes` has the memory that each of them takes
-        with its rights.
+        `buckets` and `sizes` give the existing buckets and their memory use, by bucket id.
         """
         owner, more = new.properties.owner, size_of(new) - size_of(old)
         if new.is_entry:
             bucket = buckets.get(bucket_id_of(new) or b"")
             if bucket is None:
-                return  # This is an access key, or a right in a bucket that is still deleted.
+                return  # An access key, or a permission for a bucket that is still deleted.
             owner = bucket.properties.owner
         owned = [each for each, bucket in buckets.items() if bucket.properties.owner == owner]
         if not new.is_entry and not old.is_there:
@@ -73,7 +69,7 @@ class BucketLimits:
             raise SettingsFull("of the cluster")
 
     def _require_few(self, total: int, owned: int) -> None:
-        """Raise `TooManyBuckets` if there are too many for one more."""
+        """Raise `TooManyBuckets` if one more bucket would exceed a limit."""
         if owned >= self.buckets_per_key:
             raise TooManyBuckets("This access key owns", self.buckets_per_key, "buckets_per_key")
         if total >= self.buckets:

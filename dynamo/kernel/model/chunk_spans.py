@@ -1,4 +1,4 @@
-"""The parts of chunks in which a range of a file lies."""
+"""Maps a byte range of a file to ranges within its chunks."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.model.record import Record, Version
 
 BEHIND_ALL = 1 << 62
-"""A byte behind the end of any file. It counts as lying in the last chunk."""
+"""An offset beyond the end of any file. It maps to the last chunk."""
 
 
 class ChunkList(msgspec.Struct, frozen=True, array_like=True):
-    """The chunks of a version, or some neighbouring ones."""
+    """A contiguous run of a version's chunks."""
 
     digests: tuple[bytes, ...]
     sizes: tuple[int, ...] = ()
-    """Their lengths, if the version has `Version.sizes`."""
+    """Chunk lengths, if they vary (`Version.sizes`)."""
 
     first: int = 0
-    """The number of the first of them among all chunks of the version."""
+    """Index of the run's first chunk within the version."""
 
     offset: int = 0
-    """The byte of the content with which the first of them begins."""
+    """File offset of the run's first chunk."""
 
 
 def chunks_in(record: Record, version_id: str) -> ChunkList:
-    """Return all chunks of a version. Raises `MissingChunks` if the record does not name them."""
+    """Return a version's chunk list. Raises `MissingChunks` if the record does not contain it."""
     for version in record.versions:
         if version.id == version_id and version.chunks:
             return ChunkList(version.chunks, version.sizes)
@@ -39,7 +39,7 @@ class ChunkSpan(NamedTuple):
     """The bytes from `start` up to `stop` of a chunk that has `size` bytes."""
 
     number: int
-    """The number of the chunk in its version, from 0."""
+    """Zero-based index of the chunk within its version."""
 
     digest: bytes
     size: int
@@ -48,16 +48,12 @@ class ChunkSpan(NamedTuple):
 
     @classmethod
     def whole(cls, number: int, digest: bytes, size: int) -> ChunkSpan:
-        """Return the span with all bytes of a chunk."""
         return cls(number, digest, size, 0, size)
 
 
 class ChunkSpans:
-    """The spans with the bytes from `start` up to `stop` of a version, in order.
-
-    `chunks` has at least the chunks with these bytes. There may be hundreds of thousands, so each
-    span is made only when it is needed.
-    """
+    """A lazy sequence of the `ChunkSpan`s for bytes `start` to `stop`, which `chunks` must
+    cover."""
 
     def __init__(self, version: Version, chunks: ChunkList, start: int, stop: int) -> None:
         size, offset = version.size - chunks.offset, chunks.offset

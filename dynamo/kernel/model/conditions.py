@@ -1,5 +1,4 @@
-"""The condition of a write, such as `If-Match`. `dynamo.features.conditional_writes` decides on
-it."""
+"""Write preconditions such as `If-Match`, enforced by `dynamo.features.conditional_writes`."""
 
 from __future__ import annotations
 
@@ -11,33 +10,31 @@ import attrs
 from dynamo.kernel.model.record import Version
 
 Refusal = Literal["differs", "missing"]
-"""The reason why a condition does not hold: the file is not as the client expects, or there is none
-although the condition needs one."""
+"""Why a precondition failed: the file does not match, or does not exist."""
 
 Condition = Callable[[Version | None], Refusal | None]
-"""A function that gets the current version of a file, or None, and returns None if the write may
-happen. It must not look at the version's content."""
+"""Checks a file's current version (metadata only), and returns None to allow the write."""
 
 
 @attrs.frozen
 class Guard:
-    """A condition that the store adds by itself, because a right depends on the current version.
+    """An implicit precondition for permissions that depend on the file's current version.
 
-    The client has not asked for it. So a bucket that takes no conditions writes without it.
+    It is skipped in buckets that do not support conditional writes.
     """
 
     allows: Callable[[Version], bool]
     """Returns True if the client may replace or delete this version."""
 
     error: Callable[[], Exception]
-    """Returns the error for a client that may not."""
+    """Builds the error to raise if the check fails."""
 
     def __call__(self, current: Version | None) -> Refusal | None:
         return None if current is None or self.allows(current) else "differs"
 
 
 def with_guard(condition: Condition | None, guard: Guard | None) -> Condition | None:
-    """Return a condition that holds if the client's own and the guard hold. Each may be None."""
+    """Combine a client's precondition with a permission guard. Either may be None."""
     if condition is None or guard is None:
         return condition or guard
     return lambda current: guard(current) or condition(current)

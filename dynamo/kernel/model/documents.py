@@ -1,8 +1,7 @@
-"""Small named texts that change one by one, such as the tags of a file or the rules of a bucket.
+"""Documents: named last-write-wins registers, such as a file's tags or a bucket's policy.
 
-Each document has a stamp of its own, and a merge keeps the latest state of each. So two clients
-that change different documents at the same time do not undo each other's changes. A deleted
-document stays as an empty text, so that an older state cannot bring it back.
+Each has its own timestamp, so concurrent updates of different documents do not conflict. A deleted
+document remains as an empty string, which acts as its tombstone.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ import msgspec
 
 
 class Document(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a document."""
+    """A named text value with a last-write-wins timestamp."""
 
     name: str
     stamp: int
-    """Hybrid clock reading of the last change, 0 if it was made with the thing it belongs to. Some
-    changes have a higher one (`dynamo.kernel.model.formats.merge_attributes.least_stamp`)."""
+    """Timestamp of the last change, or 0 if set at creation. Compliance retention uses higher
+    values (`dynamo.kernel.model.formats.merge_attributes.least_stamp`)."""
 
     text: str
     """The content, "" if the document was deleted."""
@@ -37,12 +36,11 @@ def text_of(documents: Documents, name: str) -> str:
 
 
 def make_documents(texts: Mapping[str, str], stamp: int = 0) -> Documents:
-    """Return documents with these texts by name."""
     return tuple(Document(name, stamp, texts[name]) for name in sorted(texts))
 
 
 def join_documents(*many: Iterable[Document]) -> Documents:
-    """Return the latest state of each document."""
+    """Merge sets of documents, keeping the newest value for each name."""
     found: dict[str, Document] = {}
     for documents in many:
         for document in documents:

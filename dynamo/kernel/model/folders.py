@@ -1,4 +1,4 @@
-"""Folders, which exist only in listings: all keys with the same text up to a delimiter."""
+"""Common prefixes: how a listing groups keys into folders by a delimiter."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ AFTER_ALL = b"\xff"
 
 
 def group_of(key: AnyStr, prefix: AnyStr, delimiter: AnyStr) -> AnyStr:
-    """Return the common prefix that a key is listed under. It is empty if the key is listed."""
+    """Return the common prefix under which a key is rolled up, or an empty string if none."""
     end = key.find(delimiter, len(prefix)) if delimiter else -1
     return key[: end + len(delimiter) if end >= 0 else 0]

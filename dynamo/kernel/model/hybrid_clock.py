@@ -1,12 +1,11 @@
 """A hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014).
 
-A stamp is one integer. Its high bits are wall clock milliseconds, its low 16 bits a counter. Each
-new stamp of a clock is higher than all stamps that the clock gave or saw before. Stamps decide
-which version is the newest, but never whether one version has replaced another. Causal contexts do
-that (`dynamo.kernel.model.record`).
+A timestamp (`stamp` in the code) is one integer: wall clock milliseconds in the high bits and a
+counter in the low 16. Timestamps order versions for last-write-wins; causality is tracked by
+version vectors (`dynamo.kernel.model.record`).
 
-One clock that runs ahead would pull all others with it. So a clock ignores a stamp that is more
-than `DRIFT_MS_MAX` ahead of the local wall clock.
+Remote timestamps more than `DRIFT_MS_MAX` ahead are ignored, so that one fast clock cannot drag the
+others forward.
 """
 
 from __future__ import annotations
@@ -16,10 +15,9 @@ from collections.abc import Callable
 import attrs
 
 LOGICAL_BITS = 16
-"""Low bits of a stamp that hold the counter."""
 
 DRIFT_MS_MAX = 60_000
-"""Limit for how far ahead a foreign stamp may be, in milliseconds."""
+"""Maximum tolerated clock skew of a remote timestamp."""
 
 
 class HybridClock:
@@ -27,19 +25,19 @@ class HybridClock:
 
     def __init__(self, last: int = 0) -> None:
         self.last = last
-        """The highest stamp that this clock gave or accepted."""
+        """The highest timestamp issued or observed."""
 
     def tick(self, wall_ms: int, after: int = 0) -> int:
-        """Return a new stamp, higher than all earlier ones and higher than `after`.
+        """Return a timestamp above all earlier ones and above `after`.
 
-        If `after` is too far ahead, only this stamp follows it. Later ones need not be higher.
+        If `after` exceeds the skew limit, it affects this result only, not the clock.
         """
         self.observe(wall_ms, after)
         self.last = max(wall_ms << LOGICAL_BITS, self.last + 1)
         return max(self.last, after + 1)
 
     def observe(self, wall_ms: int, stamp: int) -> None:
-        """Advance the clock to another node's stamp, unless that stamp is too far ahead."""
+        """Advance the clock to a remote timestamp, unless that exceeds the skew limit."""
         if stamp > self.last and (stamp >> LOGICAL_BITS) - wall_ms <= DRIFT_MS_MAX:
             self.last = stamp
 
@@ -50,17 +48,14 @@ class StampClock:
 
     hybrid: HybridClock
     wall_ms: Callable[[], int]
-    """Returns the time, in milliseconds since 1970."""
 
     def tick(self, after: int = 0) -> int:
-        """Return a new stamp, as `HybridClock.tick` does."""
         return self.hybrid.tick(self.wall_ms(), after)
 
     def observe(self, stamp: int) -> None:
-        """Advance the clock to another node's stamp, as `HybridClock.observe` does."""
         self.hybrid.observe(self.wall_ms(), stamp)
 
 
 def wall_ms_of(stamp: int) -> int:
-    """Return the wall clock part of a stamp, in milliseconds since the epoch."""
+    """Return the physical part of a timestamp, as Unix time in milliseconds."""
     return stamp >> LOGICAL_BITS

@@ -1,8 +1,6 @@
-"""Rules for the names of buckets and files, and their encoding in URLs.
+"""Validation and URL encoding of bucket names and keys.
 
-A bucket's name has 1 to 255 bytes of UTF-8, without `/` and control characters. A file's name, its
-key, has 1 to 1024 bytes of UTF-8 without NUL. Both are stored exactly as sent. A slash or a dot in
-a key has no special meaning.
+Both are stored exactly as sent. Slashes and dots in a key have no special meaning.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ def check_key(key: str) -> str:
 
 
 def check_prefix(prefix: str) -> str:
-    """Return the beginning of a file's name. Raise `BadRequest` if no name can begin so."""
+    """Return a valid key prefix unchanged. Otherwise raise `BadRequest`."""
     return prefix and check_key(prefix)
 
 
@@ -66,12 +64,12 @@ def decode_path(encoded: bytes) -> str:
 
 @lru_cache(maxsize=1000)  # Nearly all requests are for the same few buckets.
 def decode_bucket(encoded: str) -> str:
-    """Return the bucket's name in a variable of a route. Raise `BadRequest` if it is not valid."""
+    """Decode and validate the bucket name in a URL path. Raises `BadRequest`."""
     return check_bucket(decode_path(encoded.encode()))
 
 
 def decode_key(encoded: str) -> str:
-    """Return the key in a variable of a route. Raise `BadRequest` if it is not valid."""
+    """Decode and validate the key in a URL path. Raises `BadRequest`."""
     return check_key(decode_path(encoded.encode()) if "%" in encoded else encoded)
 
 

@@ -1,22 +1,17 @@
-"""Dots that a node reserves for writes that it has not stored yet.
+"""Tracks dots that an owner has reserved for writes that it has not stored yet.
 
-The node that a client talks to publishes the new version itself. Unless it stores the version
-first (`dynamo.kernel.coordinator.writes`), it asks an owner to reserve a dot, which may be itself.
-The owner remembers this dot as *open* until the version has arrived.
+A coordinator that does not store a write first (`dynamo.kernel.coordinator.writes`) asks an owner
+to reserve its dot. The dot stays *open* until the version arrives. Three rules prevent lost writes:
 
-Three rules prevent lost versions:
+- Each dot goes to one attempt of one write.
+- A new dot covers all lower dots of its actor, and must not supersede a version still in flight. A
+  write with a causal context therefore gets an actor with no open dots. Each node has several actor
+  ids, its *slots*, for this.
+- A write without a context supersedes everything, including open dots, except those of its own
+  earlier attempts: releases before 0.4 would then drop all attempts.
 
-- Each dot is given to one try of one write.
-- A new dot must not claim a version that is still on its way. A context maps an actor to its
-  highest counter, so a new dot claims all earlier dots of its actor. Therefore a write with a
-  context gets a dot of an actor without open dots. Each node has several actor names for this, its
-  *slots*.
-- A write without a context replaces all that the owner holds, and claims the open dots as well. But
-  it claims no dot of its own earlier tries. Their versions would count as replaced when they
-  arrive, and nodes before release 0.4 then drop all tries of the write.
-
-If the client may repeat a write, its dot stays open even after the write has arrived under another
-owner's dot, because another try may still publish it.
+An idempotent write's dot stays open even after the write arrives under another dot, because another
+attempt may still use it.
 """
 
 from __future__ import annotations
@@ -29,18 +24,17 @@ from dynamo.errors import Overloaded
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Record, RecordId
 
 FIRST_SLOT = 2
-"""Number of the first slot for reserved dots. Slot 1 is for the node's own writes, and its name has
-no number."""
+"""The first actor slot for reserved dots. Slot 1 is the node's own actor id."""
 
 SLOTS_MAX = 16
 """Highest slot number. It limits concurrent writes to one key through nodes that do not own it."""
 
 OPEN_MAX = 50_000
-"""Open dots of one process, over all keys."""
+"""Maximum number of outstanding dot reservations per process."""
 
 
 class Open(NamedTuple):
-    """An open dot, and the id of the write that it was reserved for."""
+    """A reserved dot whose write has not arrived yet."""
 
     actor: str
     counter: int
@@ -48,13 +42,13 @@ class Open(NamedTuple):
 
     @property
     def may_repeat(self) -> bool:
-        """Return True if the client may send the same write again."""
+        """Return True if the write has an idempotency key."""
         return len(self.write) == RETRY_KEY_BYTES
 
 
 @attrs.define
 class Reservations:
-    """The open dots of one process, by key. `len()` counts them."""
+    """The outstanding dot reservations of one process, by key."""
 
     _open: dict[RecordId, list[Open]] = attrs.field(factory=dict)
     _count: int = 0
@@ -72,14 +66,11 @@ class Reservations:
         actor_epoch: str,
         min_counter: int = 0,
     ) -> tuple[str, int]:
-        """Reserve a dot for a write and return it as actor and counter.
+        """Reserve a dot above `min_counter` for the write with id `write`; return (actor, counter).
 
-        `write` is the id of the write. If a node asks again for a write that no client repeats, it
-        gets the same dot. `held` is the record on this node's disk. `seen` is the context that the
-        client sent, or None. The slots are named after the node's `actor_epoch`: `n1~7~2`, `n1~7~3`
-        and so on. The counter is higher than `min_counter`, as in `Record.put`.
-
-        Raises `Overloaded` if too many dots are open.
+        `held` is the local record and `seen` the client's causal context. Actor ids are
+        `actor_epoch` plus a slot number. A repeated request for a write without an idempotency key
+        gets the same dot. Raises `Overloaded` if too many dots are open.
         """
         self.close_known(record_id, held)
         known = self._open.get(record_id, [])
@@ -89,7 +80,7 @@ class Reservations:
                 return dot.actor, dot.counter
         if self._count >= OPEN_MAX:
             raise Overloaded("list of reserved versions")
-        # A write without a context claims open dots, except those of its earlier tries.
+        # A write without a context supersedes open dots, except those of its earlier attempts.
         taken = {dot.actor for dot in known if seen is not None or dot.write == write}
         slot = FIRST_SLOT
         while f"{actor_epoch}~{slot}" in taken:
@@ -104,9 +95,9 @@ class Reservations:
         return actor, counter
 
     def claims(self, record_id: RecordId, write: bytes) -> Context:
-        """Return the open dots of a key that a write without a context claims.
+        """Return the reserved dots that a write without a causal context supersedes.
 
-        These are all except the dots of the actors that have signed earlier tries of `write`.
+        Actors that issued a dot to an earlier attempt of `write` are excluded.
         """
         known, dots = self._open.get(record_id, ()), dict[str, int]()
         own = {dot.actor for dot in known if dot.write == write}
@@ -116,7 +107,7 @@ class Reservations:
         return dots
 
     def close_known(self, record_id: RecordId, held: Record) -> None:
-        """Close the open dots of a key whose writes have arrived in `held`, the record on disk."""
+        """Release the reservations whose writes have arrived in the local record `held`."""
         known = self._open.get(record_id)
         if known is None:
             return
@@ -130,16 +121,12 @@ class Reservations:
         self._keep(record_id, known, left)
 
     def forget(self, but: str) -> None:
-        """Forget all open dots, except those of the actor epoch `but`.
-
-        After a node has started a new actor epoch, it never again claims dots of the earlier ones.
-        """
+        """Drop the reservations of all actor epochs other than `but`, which issue no more dots."""
         for record_id, known in list(self._open.items()):
             left = [dot for dot in known if dot.actor.startswith(f"{but}~")]
             self._keep(record_id, known, left)
 
     def _keep(self, record_id: RecordId, known: list[Open], left: list[Open]) -> None:
-        """Replace the open dots `known` of a key with `left`."""
         self._count -= len(known) - len(left)
         if left:
             self._open[record_id] = left

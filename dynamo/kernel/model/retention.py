@@ -14,7 +14,7 @@ from dynamo.kernel.model.bucket import CLOSING, Bucket, RetainedBucket
 from dynamo.kernel.model.bucket_limits import BucketLimits, size_of
 
 PER_NAME_MAX = 8
-"""The number of deleted buckets that are retained under one name. They share one message."""
+"""Maximum deleted buckets retained under one name. Their metadata must fit into one message."""
 
 
 def delete(state: Bucket, stamp: int, until_ms: int) -> Bucket:
@@ -47,7 +47,7 @@ def revives_purged_data(state: Bucket, proposal: Bucket) -> bool:
 def excess_of_name(state: Bucket) -> list[RetainedBucket]:
     """Return the retained buckets beyond `PER_NAME_MAX`.
 
-    The oldest is spared. If a faulty program creates and deletes a name in a loop, it has the data.
+    The oldest is spared: it holds the real data if a faulty client recreates the name in a loop.
     """
     return [each for each in state.retained if each.until_ms][1 : 1 - PER_NAME_MAX]
 

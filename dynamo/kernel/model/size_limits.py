@@ -1,10 +1,8 @@
-"""Limits on how large client writes can make a record.
+"""Limits on record size, which prevent sibling explosion.
 
-If a client sends the same old context with each write, each write adds a concurrent version. Every
-write sends the whole record to all replicas. So writes become slower, and in the end the record is
-too large for a request between nodes. Above a limit, writes that make the record larger are
-therefore refused. Writes that make it smaller are always allowed. Merges have no limit, because
-they bring writes that were acknowledged elsewhere.
+Each write with a stale context adds a sibling, and each write replicates the whole record. Beyond a
+limit, writes that add siblings are rejected. Merges are never limited, because they carry writes
+that were already acknowledged.
 """
 
 from __future__ import annotations
@@ -13,20 +11,20 @@ from dynamo.errors import TooManyVersions
 from dynamo.kernel.model.record import Record
 
 VERSIONS_MANY = 10
-"""A file with more concurrent versions than this is reported as a problem."""
+"""A file with more siblings than this is reported as a health problem."""
 
 VERSIONS_NOTED = 25
-"""The log mentions a file when it reaches this many concurrent versions."""
+"""A file that reaches this many siblings is logged."""
 
 VERSIONS_MAX = 100
-"""Concurrent versions of one file that clients can make. Riak has the same two limits."""
+"""Maximum siblings that client writes can create, as in Riak."""
 
 RECORD_BYTES_MAX = 4 * 1024 * 1024
 """Size up to which clients can grow a record. A request between nodes can carry four times as
 much."""
 
 CHUNKS_MAX = 400_000
-"""Chunks of one version. A request between nodes can just carry their names and lengths."""
+"""Maximum chunks per version, so that the chunk list fits into one inter-node request."""
 
 _VERSION_BYTES = 120
 _DIGEST_BYTES = 34
@@ -45,10 +43,7 @@ def size_of(record: Record) -> int:
 
 
 def check_growth(before: Record, after: Record) -> None:
-    """Compare a record before and after a client's write.
-
-    Raises `TooManyVersions` if the write enlarges a record beyond a limit.
-    """
+    """Raise `TooManyVersions` if a write adds a sibling beyond the count or size limit."""
     count = len(after.versions)
     # A write that adds no sibling is allowed, even if the record is above a limit.
     if count < 2 or count <= len(before.versions):

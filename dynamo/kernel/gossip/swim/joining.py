@@ -1,17 +1,14 @@
-"""The search for the cluster at a start, and later for members that were lost.
+"""Cluster discovery at startup, periodic push-pull, and reconnection after partitions.
 
-A node that starts asks its seeds, and the members known from its disk, for a full exchange until
-one of them answers. Later it exchanges the full state with a random member now and then, which
-repairs what gossip missed. It also keeps trying to reach a lost member or a silent seed, at a low
-rate and without end. So the two sides of a network partition find each other again, however long
-it lasted.
+A starting node exchanges full state (push-pull) with its seeds and remembered members until one
+responds. Later it does so periodically with a random member, which repairs missed gossip.
 
-A lost member is dead or was stopped. A stopped member may come back with an empty disk while all
-its seeds are down. Then it cannot find the cluster, so the cluster has to find it.
+It also retries dead or stopped members and unresponsive seeds indefinitely, at a low rate. That
+heals partitions of any duration, and finds a member that returns empty while its seeds are down.
 
-The further processes of a host have only its first member as their seed. They wait until that one
-invites them (`MemberRecord.invited`). So they never take each other for the cluster, and members of
-an earlier release never see them.
+A host's secondary processes use its primary as their only seed, and wait for its invitation
+(`MemberRecord.invited`). So they never form a cluster of their own, and older releases never see
+them.
 """
 
 from __future__ import annotations
@@ -57,7 +54,7 @@ def exchange_scale(members: int) -> int:
 
 @attrs.define(eq=False)
 class Joiner:
-    """The part of the machine that decides with whom to exchange the full state, and when."""
+    """Decides when and with whom to exchange full membership state."""
 
     _local: MachineState
     _table: MemberTable
@@ -80,12 +77,12 @@ class Joiner:
     _is_new: bool = False
     """True if this node has started with an empty disk."""
     joined: bool = False
-    """True if this node belongs to a cluster, even if only to one that it founded itself."""
+    """True once this node has joined or bootstrapped a cluster."""
 
     def start(
         self, seeds: Iterable[str], remembered: Iterable[MemberRecord], is_complete: bool
     ) -> None:
-        """Start looking for the cluster. Found a new one if there is no address to ask."""
+        """Start cluster discovery, or bootstrap a new cluster if there is nobody to contact."""
         local = self._local
         self._wait, self._is_new = local.settings.seed_interval, not local.claimed
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
@@ -110,7 +107,7 @@ class Joiner:
         local.timers.set((self._reconnect,), local.now + spread * local.settings.reconnect_interval)
 
     def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
-        """Replace the seeds, and ask some new ones at once. The others get their turn later."""
+        """Replace the seed list, and contact a few of the new seeds immediately."""
         local, before = self._local, self._seeds
         self._seeds = {seed: before.get(seed, "") for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
@@ -136,14 +133,13 @@ class Joiner:
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(ExchangeState(address))
         local.timers.set((self._seek,), local.now + self._wait * local.rng.uniform(0.75, 1))
-        # While another node holds this node's name, ask often, to notice soon when that node has
-        # gone. To ask the first member of the own host costs nothing.
+        # No backoff while this node's name is contested, or if the seed is the local primary.
         if not self._refutation.contested and is_first(local.me.name):
             self._wait = backoff(1, self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
 
     def exchanged(self, remote: State, asked: str | None) -> None:
-        """Take over the full state of a peer. `asked` is the address that answered with it, or
-        None if the peer started the exchange."""
+        """Merge a peer's full state. `asked` is the address contacted, or None if the peer
+        initiated."""
         local = self._local
         if remote.cluster != local.cluster:
             local.add_count("other_cluster")
@@ -166,7 +162,7 @@ class Joiner:
             return
         if self._is_as_new(remote):
             return
-        # Without a secret, the peer's word about the holder of the name may not count yet.
+        # Without a secret, second-hand reports about the name's holder may not be trusted yet.
         named = any(m.name == local.me.name and m.is_running for m in remote.members)
         self._refutation.contested = self._refutation.contested and named
         self._take_over(remote, asked)
@@ -180,7 +176,8 @@ class Joiner:
         running = self._table.running
         scale = exchange_scale(running)
         if not is_first(local.me.name):
-            # A state grows with the processes of all hosts, but the cost of each must not.
+            # Secondary processes exchange less often, so per-process cost does not grow with their
+            # number.
             scale = max(scale, 2 * running // self._table.hosts_running(local.me.name))
         base = local.settings.exchange_interval * scale
         local.timers.set((self._exchange,), local.now + base * local.rng.uniform(0.9, 1.1))
@@ -188,10 +185,7 @@ class Joiner:
             self._ask(entry)
 
     def _reconnect(self) -> None:
-        """Try to reach one lost member, or one seed at which no live member is known.
-
-        They take turns, so each is tried again after as many attempts as there are of them.
-        """
+        """Contact one dead or stopped member or unresponsive seed, in round-robin order."""
         local = self._local
         local.timers.set((self._reconnect,), local.now + local.settings.reconnect_interval)
         lost = {e.member.name: e for e in self._table if self._is_lost(e.member)}
@@ -229,9 +223,9 @@ class Joiner:
             self._local.effects.append(ExchangeState(sender, origin.name))
 
     def _is_as_new(self, remote: State) -> bool:
-        """Return True if a peer is on this empty host, and has not found the cluster either.
+        """Return True if the peer is another new process of this host that has not joined either.
 
-        Both may have claimed their names already, because a datagram told of their predecessors.
+        Both may already have claimed their names after gossip about their predecessors.
         """
         me, peer = self._local.me.name, remote.origin.name
         if self.joined or not self._is_new or host_of(peer) != host_of(me):
@@ -300,10 +294,7 @@ class Joiner:
             local.effects.append(ExchangeState(asked, origin.name))
 
     def _found_if_alone(self) -> None:
-        """Found a cluster if this node has no seed but itself and knows no other member.
-
-        Members that left for good do not count, because they never come back.
-        """
+        """Bootstrap a cluster if there is no other seed and no known member that could return."""
         is_alone = all(entry.member.has_left for entry in self._table)
         if (
             self._has_all_seeds
@@ -318,7 +309,7 @@ class Joiner:
 
 
 def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
-    """Return True if a node is a new process of a host, whose first member does not invite it."""
+    """Return True for a new secondary process that its host's primary has not invited yet."""
     return not (node.incarnation or is_first(node.name) or _is_invited(node.name, records))
 
 

@@ -1,4 +1,3 @@
-"""The keys under which webhooks and mirrors store their progress. They count for no size."""
+"""The key prefix of webhook and mirror checkpoints, which do not count towards bucket size."""
 
 PROGRESS_MARK = "\0delivery/"
-"""The beginning of the keys under which a bucket has the progress of its deliveries."""

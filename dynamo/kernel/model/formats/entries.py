@@ -1,7 +1,6 @@
-"""Entries: names in the table of buckets that are no buckets, but are replicated like them.
+"""Names of system entries: cluster-wide objects that are replicated in the bucket table.
 
-They hold access keys, rights, remotes and webhooks (`dynamo.features.access.rules.entries`). The
-kernel knows which of them belong to a bucket, and which ones several requests may create at once.
+They hold access keys, permissions, remotes and webhooks (`dynamo.features.access.rules.entries`).
 """
 
 from __future__ import annotations
@@ -12,27 +11,23 @@ ADMIN = ENTRY_MARK + "admin"
 """Name of the entry with the digest of the admin token."""
 
 SECRET_CHANGE = ENTRY_MARK + "secret"
-"""Name of the entry with the latest change of the cluster's secret."""
+"""The entry that tracks the latest rotation of the cluster secret."""
 
 KEY_MARK = ENTRY_MARK + "key/"
-"""Begins the names of the entries that store access keys."""
 
 WEBHOOK_MARK = ENTRY_MARK + "webhook/"
-"""Begins the names of the entries that store webhooks."""
 
 REMOTE_MARK = ENTRY_MARK + "remote/"
-"""Begins the names of the entries that store remotes."""
 
 RIGHT_MARK = ENTRY_MARK + "right/"
-"""Begins the names of rights. The id of their bucket follows in hexadecimal digits, and a slash."""
+"""Name prefix of permission entries, followed by the bucket id in hex and a slash."""
 
 CONTESTED = (ADMIN, SECRET_CHANGE, KEY_MARK, WEBHOOK_MARK, REMOTE_MARK)
-"""Begin the names of the entries that several requests may create at once, and that change later.
-Other entries are never changed, or only one request can create them."""
+"""Prefixes of mutable entries that concurrent requests may race to create."""
 
 
 def bucket_id_of_right(name: str) -> bytes | None:
-    """Return the id of the bucket that a right is for, or None if the entry is no right."""
+    """Return the bucket id of a permission entry, or None for any other name."""
     if not name.startswith(RIGHT_MARK):
         return None
     try:

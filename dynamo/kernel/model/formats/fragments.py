@@ -1,15 +1,13 @@
-"""The part of a coded file that one member keeps (`dynamo.features.erasure_coding`).
+"""The stored format of an erasure-coded fragment (`dynamo.features.erasure_coding`).
 
-A *stripe* is k chunks of a file in a row, and parity chunks that are computed from them. *Fragment*
-number i is chunk i of each stripe. All of these are ordinary chunks, named by their digests.
+A stripe is k consecutive data chunks plus their parity chunks. Fragment i consists of chunk i of
+every stripe. All are ordinary content-addressed chunks.
 
-    chunks   c0 c1 c2 c3 | c4 c5 c6 c7      fragment 0: c0 c4   ...   fragment 4: P0 P1
-    parity      P0 Q0    |    P1 Q1         fragment 3: c3 c7         fragment 5: Q0 Q1
+    data     c0 c1 c2 c3 | c4 c5 c6 c7      fragment 0: c0 c4  ...  fragment 4: P0 P1
+    parity         P0 Q0 |       P1 Q1      fragment 3: c3 c7       fragment 5: Q0 Q1
 
-A short last stripe would need as much parity as a full one. So in a small file its bytes are *cut*
-anew, into k equal *pieces*. These take the place of its chunks.
-
-With k = 1 there is only fragment 0, which is a full copy.
+A short last stripe would need as much parity as a full one, so in small files it is re-split into k
+equal tail chunks (`Cut`). With k = 1, the only fragment is a full replica.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ def content_id(chunks: Sequence[bytes]) -> bytes:
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True):
-    """The last chunks of a content, and the pieces that have the same bytes."""
+    """A short last stripe: its original `chunks`, and the k equal `pieces` that replace them."""
 
     chunks: tuple[bytes, ...]
     sizes: tuple[int, ...]
@@ -38,14 +36,13 @@ class Cut(msgspec.Struct, frozen=True, array_like=True):
 
     pieces: tuple[bytes, ...]
     piece_bytes: int
-    """The length of each piece. The last one may be shorter."""
+    """The length of each of `pieces`. The last may be shorter."""
 
 
 class Fragment(msgspec.Struct, frozen=True, array_like=True):
-    """A fragment of one content of a key."""
+    """One member's erasure-coded fragment of a file's content."""
 
     key: bytes
-    """The key of the record."""
 
     chunks: tuple[bytes, ...]
     """All chunks of the content."""
@@ -59,11 +56,10 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
     """For an `index` of k or more, the length of each of `data_chunks`."""
 
     cut: Cut | None = None
-    """None unless the last stripe is cut."""
+    """Set if the last stripe was re-split into equal tail chunks."""
 
     @property
     def stripes(self) -> int:
-        """Return the number of stripes."""
         return -(-len(self.chunks) // self.k)
 
     @property
@@ -79,5 +75,5 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
         return self.parity if self.index >= self.k else self.data_chunks[self.index :: self.k]
 
     def as_record(self) -> Record:
-        """Return a record that needs the same chunks, so that they can be counted alike."""
+        """Return a dummy record that references this fragment's chunks, for reference counting."""
         return Record({}, (make_draft(write=b"", size=0, etag="", chunks=self.own_chunks),))

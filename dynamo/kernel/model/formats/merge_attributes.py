@@ -1,31 +1,29 @@
-"""The notes of a version that decide how records merge (`dynamo.kernel.model.record`)."""
+"""Version attributes that affect how records merge (`dynamo.kernel.model.record`)."""
 
 from __future__ import annotations
 
 SETTLED = "settled"
-"""Name of the note on a deleted version of which nothing older is left anywhere. It then loses to
-all other versions, so it does no harm if only some owners purge it."""
+"""Flags a tombstone once no node stores anything older. It then loses every merge, so replicas can
+purge it independently."""
 
 REMOVED = "removed"
-"""Name of the note on a version that was deleted by itself (`Version.removal`). With the name of a
-lock behind it, it is the name of the note that tells which state of this lock was seen."""
+"""Flags an individually deleted version (`Version.removal`). Followed by a lock's name, it records
+the lock state that the delete had seen."""
 
 LOCKS = ("legal-hold", "retention")
-"""Names of the notes that can protect a version from being deleted
-(`dynamo.features.object_lock.rules`)."""
+"""The object lock attributes, which protect a version from deletion."""
 
 LEGAL_HOLD, RETENTION = LOCKS
 
 _COMPLIANCE_STAMP = 1 << 60
-"""A stamp of the 26th century."""
+"""A timestamp in the 26th century, above any real one."""
 
 
 def least_stamp(name: str, text: str) -> int:
-    """Return the lowest stamp that a note with this name and text may have.
+    """Return the minimum timestamp for an attribute value.
 
-    Two clients may change the retention of a version at the same time, each allowed by the state
-    that it has read. The note with the higher stamp stays. So the mode `COMPLIANCE` gets a very
-    high one, and a later date a higher one. Only a client that has seen it can replace it.
+    Concurrent retention changes merge by timestamp. `COMPLIANCE` mode must win, and so must its
+    later date, so it gets an artificially high timestamp that grows with the date.
     """
     mode, _, until = text.partition(" ")
     if name != RETENTION or mode != "COMPLIANCE":

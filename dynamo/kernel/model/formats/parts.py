@@ -1,7 +1,6 @@
-"""The parts of a file that was uploaded in several parts.
+"""The part list of a completed multipart upload.
 
-Clients may ask for a part by its number. So a list of the parts is kept with the file, in one more
-chunk behind those of the content. It has no effect on a client that reads the whole file.
+It is stored in an extra chunk after the content, so that clients can fetch parts by number.
 """
 
 from __future__ import annotations
@@ -11,18 +10,16 @@ from collections.abc import Sequence
 import msgspec
 
 PARTS_META = "::parts"
-"""Name of the metadata that says how many parts a file has, and how many bytes their list."""
+"""The metadata entry with the number of parts and the encoded size of the part list."""
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """A part of a file."""
-
     number: int
-    """The number that the client gave it. Numbers may have gaps."""
+    """The client's part number. Numbers may have gaps."""
 
     size: int
     checksum: bytes = b""
-    """The checksum over this part, of the algorithm that the whole file has."""
+    """The part's checksum, in the same algorithm as the whole file's."""
 
     nonce: bytes = b""
     """The nonce with which this part was encrypted, if the file is encrypted."""
@@ -35,7 +32,6 @@ def encode_parts(parts: Sequence[Part]) -> tuple[bytes, str]:
 
 
 def decode_parts(data: bytes) -> list[Part]:
-    """Return the parts from their stored list."""
     return msgspec.msgpack.decode(data, type=list[Part])
 
 

@@ -1,6 +1,6 @@
-"""A conditional write as the owners of its file store it until it is decided.
+"""The stored format of a conditional write that is accepted but not yet decided (Paxos).
 
-`dynamo.features.conditional_writes.rules.proposals` says how proposals are made and decided.
+The protocol is in `dynamo.features.conditional_writes.rules.proposals`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ proposed. No node can have this name, and no two proposals for a file have the s
 
 
 class Proposal(msgspec.Struct, frozen=True, array_like=True):
-    """A change of a file that may be decided. Without a version, it only closes earlier ones."""
+    """A Paxos proposal for one file. Without a version, it is a no-op that overrides earlier
+    ones."""
 
     bucket_id: bytes
     key: bytes
-    """The key of the file."""
 
     ballot: int
     record: Record = EMPTY
@@ -35,9 +35,10 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
         return record_key(self.key.decode(), self.version_id or NULL).encode()
 
     def decision(self) -> list[tuple[bytes, Record]]:
-        """Return the keys and records to store if the proposal is decided.
+        """Return the (key, record) writes that commit this proposal.
 
-        Each must be with a majority before the next is sent. The last one closes the proposal.
+        Each must reach a majority before the next is sent. The last one marks the ballot as
+        decided.
         """
         closing = Record({DECIDED: self.ballot})
         if self.record_key == self.key:
@@ -47,5 +48,5 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decided_ballot(record: Record) -> int:
-    """Return the ballot of the last decision that the record of a file knows, or 0."""
+    """Return the highest decided Paxos ballot in a file's record, or 0."""
     return max(record.context.get(DECIDED, 0), record.context.get(ACTOR, 0))

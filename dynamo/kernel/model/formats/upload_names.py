@@ -1,39 +1,35 @@
-"""Keys of the records that hold uploads which are not complete.
-
-`dynamo.features.s3.multipart` describes them.
-"""
+"""The internal keys of incomplete multipart uploads (`dynamo.features.s3.multipart`)."""
 
 from __future__ import annotations
 
 MARKERS = "\0upload/"
-"""The beginning of the keys under which uploads themselves are stored."""
+"""Key prefix of the marker records, one for each multipart upload in progress."""
 
 _TIME_DIGITS = 12
 
 
 def make_upload_id(wall_ms: int, unique: str) -> str:
-    """Return the id of an upload that begins now. So ids are in the order of their beginnings."""
+    """Return a new upload id. Ids sort by start time."""
     return f"{wall_ms:0{_TIME_DIGITS}x}{unique}"
 
 
 def marker(key: str, upload_id: str) -> str:
-    """Return the key under which an upload is stored."""
+    """Return the key of a multipart upload's marker record."""
     return f"{MARKERS}{key}\0{upload_id}"
 
 
 def split_marker(stored: str) -> tuple[str, str]:
-    """Return the key and the id of an upload from the key under which it is stored."""
+    """Parse a marker record's key into the object key and the upload id."""
     key, _, upload_id = stored.removeprefix(MARKERS).partition("\0")
     return key, upload_id
 
 
 def parts_prefix(key: str, upload_id: str) -> str:
-    """Return the beginning of the keys under which the parts of an upload are stored."""
+    """Return the key prefix of a multipart upload's parts."""
     return f"{key}\0part/{upload_id}/"
 
 
 def part_key(key: str, upload_id: str, number: int) -> str:
-    """Return the key under which a part is stored."""
     return f"{parts_prefix(key, upload_id)}{number:05d}"
 
 
@@ -43,8 +39,8 @@ def list_key(key: str, upload_id: str) -> str:
 
 
 def upload_of(stored: str) -> tuple[str, str, int] | None:
-    """Return the object, the upload and its beginning in milliseconds since the epoch, if a record
-    belongs to an upload. Else None."""
+    """Parse a multipart upload's internal key into (object key, upload id, start in ms), or
+    None."""
     if stored.startswith(MARKERS):
         key, upload_id = split_marker(stored)
     else:

@@ -1,12 +1,9 @@
-"""The records of a file in a bucket with versioning (`dynamo.features.versioning`).
+"""The record keys of object versions in a versioned bucket (`dynamo.features.versioning`).
 
-Each version is a record of its own, under a key that belongs to the file:
+    KEY            the `null` version, written while versioning was off or suspended
+    KEY \0 # ID    any other version
 
-    KEY             the version `null`, which was written while versioning was off or suspended
-    KEY \\0 # ID     any other version
-
-These keys are companions of the file (`dynamo.kernel.ring.ring.position`), so all versions lie on
-the same nodes. IDs sort newest first. A *delete marker* is a version without content.
+All hash to the partition of KEY (`dynamo.kernel.ring.ring.position`). IDs sort newest first.
 """
 
 from __future__ import annotations
@@ -15,29 +12,29 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Version
 
 VERSIONING = "versioning"
-"""Name of the bucket's document that has the state of versioning."""
+"""The bucket configuration entry with the versioning status."""
 
 LOCK = "object-lock"
-"""Name of the bucket's document about locks. It exists if objects of the bucket can be locked."""
+"""The bucket configuration entry that exists if object lock is enabled."""
 
 NULL = "null"
-"""Id of the version that lies in the record of the file itself."""
+"""Id of the object version that is stored under the file's own key."""
 
 DELETE_MARKER = "::delete-marker"
 """Metadata that makes a version a delete marker."""
 
 VERSION_MARK = b"#"
-"""Begins the names of the companions that are versions."""
+"""Follows the NUL in the record key of an object version."""
 
 STAMP_MAX = (1 << 64) - 1
-"""An id has the distance of its stamp from this one."""
+"""Version ids encode `STAMP_MAX` minus the timestamp, so that the newest sorts first."""
 
 _MARK = "\0" + VERSION_MARK.decode()
 
 _STAMP_DIGITS = 16
 
 ID_LENGTH = 24
-"""Length of a version's id: a stamp and a random number, in hexadecimal digits."""
+"""Length of a version id: a timestamp and a random number, in hex."""
 
 FOLLOWING_ID_LENGTH = ID_LENGTH + _STAMP_DIGITS
 """Length of the id of a version that was written with a condition."""
@@ -49,7 +46,7 @@ def has_versions(properties: BucketProperties) -> bool:
 
 
 def keeps_versions(properties: BucketProperties, key: str) -> bool:
-    """Return True if each write of a key makes a version with an id. Companions have none."""
+    """Return True if writes to this key are versioned. Internal keys never are."""
     return has_versions(properties) and "\0" not in key
 
 
@@ -59,15 +56,12 @@ def can_lock(properties: BucketProperties) -> bool:
 
 
 def make_id(stamp: int, salt: int) -> str:
-    """Return the id of a version that was written at `stamp`.
-
-    `salt` is a random number of 32 bits. It differs for two versions with the same stamp.
-    """
+    """Return a version id from a timestamp and a random 32-bit `salt` that breaks ties."""
     return f"{STAMP_MAX - stamp:016x}{salt:08x}"
 
 
 def stamp_of(version_id: str) -> int:
-    """Return the stamp in a version's id."""
+    """Return the timestamp encoded in a version id."""
     return STAMP_MAX - int(version_id[:_STAMP_DIGITS], 16)
 
 
@@ -96,5 +90,4 @@ def version_id_of(record_key: str) -> str:
 
 
 def is_delete_marker(version: Version) -> bool:
-    """Return True if a version only says that the file was deleted."""
     return DELETE_MARKER in version.meta
