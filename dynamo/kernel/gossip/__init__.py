@@ -1,9 +1,9 @@
-"""Gossip over UDP, by which members find each other and detect failures.
+"""Member discovery and failure detection by SWIM gossip over UDP.
 
-swim/machine      the protocol, without I/O; start here
-swim/settings     all its timings
-swim/suspicion    the time after which a suspect is declared dead
-datagram_codec    the bytes of a datagram, and their encryption
-seeds             the addresses behind the host names of seeds
-udp               the socket and the timer that run the machine
+swim/machine    the protocol state machine, without I/O; start here
+swim/settings   protocol timings
+datagram_codec  wire format and encryption
+seeds           DNS expansion of seed names
+resolver        DNS cache for member addresses
+udp             the socket and timer that drive the state machine
 """

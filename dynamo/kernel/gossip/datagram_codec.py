@@ -1,19 +1,16 @@
-"""The format of gossip datagrams, which have at most 1400 bytes.
+"""The wire format of gossip datagrams (at most 1400 bytes).
 
     without a secret    0x01  crc32(4)   cluster(4)  message
     with a secret       0x81  nonce(12)  ChaCha20-Poly1305(cluster(4)  message)  tag(16)
 
-The first byte is the format version. Its high bit is set if the rest is encrypted. `cluster` is a
-hash of the cluster's name, so that a node ignores datagrams of other clusters. With a secret, the
-version byte and the whole name are authenticated too. The checksum detects damage, but not an
-attack. The message is a type from `dynamo.kernel.gossip.swim.messages` in msgpack.
+The first byte is the format version; its high bit indicates encryption. `cluster` is a hash of the
+cluster name, to filter out other clusters' traffic. With a secret, the version byte and the full
+name are also authenticated. The message is MessagePack (`dynamo.kernel.gossip.swim.messages`).
 
-There may be several secrets. The first one encrypts, and all of them decrypt, so that a secret can
-be changed one node at a time. A node with a secret accepts only encrypted datagrams, except while
-the cluster is being given its first secret.
+For rolling rotation, the first secret encrypts and all secrets decrypt. A node with a secret
+rejects plaintext, except while the cluster's first secret is being introduced.
 
-An attacker who sends an old datagram again does no harm. News is ordered by incarnation, and each
-answer is accepted only once, by its number.
+Replays are harmless: updates are ordered by incarnation, and each reply is accepted only once.
 """
 
 from __future__ import annotations
@@ -52,7 +49,7 @@ TAG_BYTES = 16
 NUMBER_MAX = 2**32 - 1
 
 STATE_BYTES_MAX = 8 * 2**20
-"""Largest full state in an exchange. This is enough for more than 10,000 members."""
+"""Size limit for a full state exchange; enough for more than 10,000 members."""
 
 Reason = Literal[
     "empty",
@@ -76,7 +73,6 @@ class BadDatagram(Exception):
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason)
         self.reason = reason
-        """The label under which metrics count the datagram."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -105,7 +101,7 @@ class GossipCodec:
         sends_open: bool = False,
         accepts_open: bool = False,
     ) -> None:
-        """`sends_open` and `accepts_open` are for a cluster that is being given a secret."""
+        """`sends_open` and `accepts_open` allow plaintext while a secret is being introduced."""
         assert nonce is not None or not secrets, "sealing needs a source of nonces"
         self._name = cluster.encode()
         self._cluster = hashlib.blake2b(self._name, digest_size=CLUSTER_BYTES).digest()
@@ -113,11 +109,11 @@ class GossipCodec:
         self._nonce = nonce
         self._seals = bool(secrets) and not sends_open
         self._accepts_open = accepts_open or not secrets
-        # The cipher authenticates these bytes, although the name is not sent.
+        # Associated data: the cluster name is authenticated but not sent.
         self._sealed_as = bytes([VERSION | SEALED]) + self._name
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
-        """Encrypt with the first of these secrets from now on, and accept all."""
+        """Replace the secrets. The first encrypts; all decrypt."""
         self._ciphers = [ChaCha20Poly1305(key_of(secret)) for secret in secrets]
 
     def encode(self, message: Message) -> bytes:
@@ -175,12 +171,12 @@ class GossipCodec:
 
 
 def encode_state(state: State) -> bytes:
-    """Return a full state as the body of a peer HTTP request, which authenticates it."""
+    """Encode a full state for peer HTTP, which provides authentication."""
     return bytes([VERSION]) + _encode(state)
 
 
 def decode_state(data: bytes, cluster: str) -> State:
-    """Return the state in a body from this cluster. Raises only `BadDatagram`."""
+    """Decode and validate a full state. Raise only `BadDatagram`."""
     if not data:
         raise BadDatagram("empty")
     if len(data) > STATE_BYTES_MAX:
@@ -200,7 +196,7 @@ def decode_state(data: bytes, cluster: str) -> State:
 
 
 def _check(message: Message) -> None:
-    """Refuse messages with invalid or overlong parts, because this node would pass them on."""
+    """Reject invalid or oversized fields, which this node would otherwise propagate."""
     _check_origin(message.origin)
     for update in message.updates:
         if validation_error(update.member) or not is_name(update.source):

@@ -1,4 +1,4 @@
-"""The lookup of the host names to which gossip sends datagrams."""
+"""A non-blocking DNS cache for gossip destinations."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from twisted.internet.interfaces import IResolutionReceiver
 from zope.interface import implementer
 
 KEPT_S = 30.0
-"""Seconds until a host name is looked up again."""
+"""TTL of a successful lookup."""
 AGAIN_S = 1.0
-"""Seconds until a failed lookup is tried again."""
+"""Retry delay after a failed lookup."""
 NAMES_MAX = 10_000
-"""Number of addresses remembered. If there are more, all are forgotten and looked up anew."""
+"""Maximum number of cached addresses."""
 
 LOOK_UPS_MAX = 64
-"""Number of lookups at the same time. They share the few threads of the reactor."""
+"""Maximum number of concurrent lookups, which share the reactor's small thread pool."""
 
 Where = tuple[str, int]
 
 
 MAPPED = "::ffff:"
-"""The prefix under which a socket for both families knows IPv4 addresses."""
+"""Prefix of IPv4-mapped addresses on a dual-stack socket."""
 
 
 def without_mapping(ip: str) -> str:
-    """Return an IP address as it is written in the record of a member."""
+    """Convert an IPv4-mapped IPv6 address to plain IPv4."""
     return ip.removeprefix(MAPPED) if "." in ip else ip
 
 
@@ -63,10 +63,8 @@ def resolve_host(reactor: Any, host: str, port: int, ended: Callable[[list[str]]
 
 
 class Resolver:
-    """The lookup from "host:port" to an IP address and a port.
+    """Resolves "host:port" to (IP, port), refreshing names in use every `KEPT_S`.
 
-    Numeric addresses are used as they are. The reactor looks up host names, in both families. A
-    name in use is looked up again every `KEPT_S` seconds, because it may have got another address.
     `clock` is the reactor.
     """
 
@@ -77,14 +75,11 @@ class Resolver:
         self._known: dict[str, Where] = {}
         """The last IP address and port found for each address."""
         self._fresh_until: dict[str, float] = {}
-        """Time to look up each host name again. Numeric addresses are not in it."""
+        """Cache expiry time of each host name. Numeric addresses never expire."""
         self._looking = 0
 
     def now(self, address: str) -> Where | None:
-        """Return the IP address and port as known now, and start a lookup if one is due.
-
-        The result is None if the name has not been found yet or the address is not valid.
-        """
+        """Return the cached (IP, port), or None if unresolved or invalid. Start a lookup if due."""
         known = self._known.get(address)
         if known is not None and address not in self._fresh_until:
             return known
@@ -104,11 +99,11 @@ class Resolver:
         return self._known[address]
 
     def name_sender(self, source: Where, address: str | None) -> str:
-        """Return the address to which a datagram from `source` is answered.
+        """Return the reply address for a datagram from `source`.
 
-        `address` is that of the member which the datagram names as its origin. If that leads to
-        `source`, it is the result, because only a member's own address gets news. If it does not,
-        the member may have come back with another IP address, so its host name is looked up soon.
+        Prefer the claimed sender's advertised `address` if it resolves to `source`, because updates
+        are sent only to advertised addresses. Otherwise the member's IP may have changed, so expire
+        its cache entry early.
         """
         ip, port = without_mapping(source[0]), source[1]
         if address is not None and address in self._fresh_until:
@@ -120,15 +115,12 @@ class Resolver:
         return format_address(ip, port)
 
     def is_of_other_family(self, address: str) -> bool:
-        """Return True if an address is known, and the socket cannot send to its family."""
+        """Return True if `address` resolved to an IP version that the socket cannot send to."""
         known = self._known.get(address)
         return known is not None and (":" in known[0]) != (":" in self.own_ip)
 
     def _choose(self, found: list[str]) -> str:
-        """Return the one of these IP addresses that datagrams go to.
-
-        IPv4 comes first if the socket has it, because a node that listens on a name does the same.
-        """
+        """Choose a destination IP. Prefer IPv4 if usable, as a node listening on a name does."""
         has_ipv4 = ":" not in self.own_ip or self.own_ip == "::"
         ip = min(found, key=lambda each: (":" in each) == has_ipv4)
         return MAPPED + ip if self.own_ip == "::" and ":" not in ip else ip

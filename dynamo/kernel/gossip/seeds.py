@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, Where, format_address, resolve_host
 
 ADDRESSES_MAX = 256
-"""Most addresses that are used of one host name."""
+"""Maximum number of addresses used per host name."""
 
 
 class SeedListener(Protocol):

@@ -1,12 +1,8 @@
-"""The gossip of one node over UDP, which runs a `SwimMachine`.
+"""Drives a `SwimMachine` with a UDP socket and a timer, and executes its effects in order.
 
-`GossipProtocol` makes no decisions of its own. It decodes each datagram and passes it to the
-machine with the time. It carries out the machine's effects in their order, and wakes the machine
-when it wants to be woken.
-
-A new incarnation must be on disk before anything after it is sent. So datagrams wait for the disk,
-and a full exchange describes this node as it is on disk. The machine is not woken while they wait.
-Otherwise it would accuse members of not answering questions that were never sent.
+A new incarnation must be durable before any later message is sent. Meanwhile, datagrams are queued,
+and state exchanges report the last persisted incarnation. The machine's timer is also suspended, or
+it would suspect members for ignoring pings that were never sent.
 """
 
 from __future__ import annotations
@@ -49,27 +45,25 @@ from dynamo.log import FaultLog, make_logger
 from dynamo.runtime.stalls import timed
 
 PENDING_MAX = 1000
-"""Number of effects that may wait for the disk. If there are more, those that may be lost are
-dropped."""
+"""Maximum number of effects queued behind a disk write. Beyond it, expendable ones are dropped."""
 
 AT_ONCE_MAX = 100
-"""Number of datagrams that are read before other work has its turn."""
+"""Number of datagrams read before yielding to the reactor."""
 
 PERSIST_AGAIN_S = 1.0
-"""Seconds until a failed write of the incarnation is tried again."""
+"""Retry delay after failing to persist the incarnation."""
 
 MUTE_S = 0.3
-"""Seconds for which datagrams must have waited for the disk before this node counts as mute."""
+"""Time for which a disk write must block gossip before `is_mute` becomes true."""
 
 SO_MEMINFO = 55
-"""An option of sockets on Linux that Python does not name. The last of its nine numbers counts the
-datagrams that did not fit into the receive buffer."""
+"""A Linux socket option missing from Python. Its ninth field counts receive buffer drops."""
 
 log = make_logger()
 
 
 class GossipHost(Protocol):
-    """The services that the effects of the machine need besides a UDP socket."""
+    """The storage, peer HTTP and event callbacks that gossip requires from the node."""
 
     def save_incarnation(self, incarnation: int) -> Deferred[None]:
         """Store the incarnation. The result fires when it is on disk."""
@@ -78,29 +72,26 @@ class GossipHost(Protocol):
         """Store the known members soon, for the next start."""
 
     def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
-        """Ask a member over peer HTTP whether it is up."""
+        """Probe a member over peer HTTP."""
 
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
         """Send a full state over peer HTTP. The result fires with the peer's state."""
 
     def member_changed(self, effect: MemberChanged) -> None:
-        """Handle a change of what this node believes about a member."""
+        """Handle a change in a member's state."""
 
     def log_notice(self, effect: OperatorNotice) -> None:
         """Log an event that an operator should see."""
 
     def reminded(self, effect: Reminded) -> None:
-        """Handle a member's word that this node has missed something."""
+        """Handle a peer's notification that this node has missed a change."""
 
     def gossip_stopped(self, effect: GossipStopped) -> None:
-        """Handle the end of the machine."""
+        """Handle the termination of gossip."""
 
 
 class GossipProtocol(DatagramProtocol):
-    """The UDP protocol that passes datagrams, time and effects between the network and `swim`.
-
-    `clock` is the reactor. It provides monotonic time, timers and the lookup of host names.
-    """
+    """The UDP adapter for a `SwimMachine`. `clock` is the reactor, which also resolves names."""
 
     noisy = False
 
@@ -118,7 +109,7 @@ class GossipProtocol(DatagramProtocol):
         self._stopped = False
         self._at_once = 0
         self._durable = swim.me
-        """This node's own record, as far as its incarnation is on disk."""
+        """This node's member record as of its last persisted incarnation."""
         self._timer: IDelayedCall | None = None
         self.packets: Counter[tuple[str, str]] = Counter()
         """Number of datagrams by direction ("in" or "out") and kind of message."""
@@ -132,22 +123,19 @@ class GossipProtocol(DatagramProtocol):
         """True if more datagrams arrive than this node can read, so that some get lost."""
         self._was_losing = False
         self._reminders: dict[int, Deferred[None]] = {}
-        """The reminders in progress, by number."""
+        """Pending missed-change notifications, by request number."""
         self._reminders_begun = 0
         self._persisting_since: float | None = None
-        """Time since which datagrams have waited for the disk. None if they do not."""
+        """When sending became blocked on a disk write; None if not blocked."""
 
     @property
     def is_mute(self) -> bool:
-        """True if this node has sent no gossip for a while, because its disk fails or hangs.
-
-        It cannot refute a suspicion then, so the others may hold it dead.
-        """
+        """True if a failing or hung disk blocks gossip, so this node cannot refute suspicions."""
         return self.mute_s > MUTE_S
 
     @property
     def mute_s(self) -> float:
-        """The seconds for which datagrams have waited for the disk."""
+        """How long gossip has been blocked on a disk write."""
         since = self._persisting_since
         return 0.0 if since is None else self._clock.seconds() - since
 
@@ -158,7 +146,7 @@ class GossipProtocol(DatagramProtocol):
         self.resolver.own_ip = transport.getHost().host
 
     def join(self, seeds: list[str], *, is_complete: bool = True) -> None:
-        """Start the machine. The port must be open already."""
+        """Start gossiping. The port must already be open."""
         self._carry_out(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
 
     def update_seeds(self, seeds: list[str], *, is_complete: bool) -> None:
@@ -167,12 +155,11 @@ class GossipProtocol(DatagramProtocol):
         self._carry_out(self.swim.update_seeds(now, seeds, is_complete=is_complete))
 
     def announce_stop(self) -> None:
-        """Announce that this process stops. `GossipHost.gossip_stopped` is called when that is
-        done."""
+        """Announce a graceful shutdown, then call `GossipHost.gossip_stopped`."""
         self._carry_out(self.swim.announce_stop(self._clock.seconds()))
 
     def stop(self) -> None:
-        """Stop at once, without an announcement."""
+        """Stop immediately, without notifying peers."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._pending.clear()
@@ -200,14 +187,13 @@ class GossipProtocol(DatagramProtocol):
         self._note_heard(message.origin, now)
 
     def receive_state(self, remote: State, asked: str | None) -> None:
-        """Handle a full state that a peer sent over HTTP. `asked` is the address if this node had
-        asked for it."""
+        """Merge a peer's full state. `asked` is its address if this node initiated the exchange."""
         now = self._clock.seconds()
         self._carry_out(self.swim.receive_state(now, remote, asked))
         self._note_heard(remote.origin, now)
 
     def state(self) -> State:
-        """Return everything this node knows. Its own record is the one that is on disk."""
+        """Return the full membership state, with this node's last persisted incarnation."""
         state, said = self.swim.state(), self._durable
         if state.origin.incarnation == said.incarnation:
             return state
@@ -215,19 +201,19 @@ class GossipProtocol(DatagramProtocol):
         return msgspec.structs.replace(state, origin=origin, members=(said, *state.members[1:]))
 
     def report_request(self, name: str, ok: bool) -> None:
-        """Report whether a request of the store to a member was answered."""
+        """Feed the outcome of a peer request to the failure detector."""
         self._carry_out(self.swim.report_request(self._clock.seconds(), name, ok))
 
     def remind(self, name: str, *, is_deaf: bool = False) -> Deferred[None]:
-        """Tell a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
+        """Notify a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
 
-        The result fires when the member has answered, or is suspected and has had its time.
-        `is_deaf` is True if the member is known to drop reminders.
+        The result fires on acknowledgement, or after the member is suspected and the retries end.
+        `is_deaf` means that the member's release does not support reminders.
         """
         self._reminders_begun += 1
         number = self._reminders_begun % NUMBER_MAX + 1
         ended = self._reminders[number] = Deferred()
-        # The machine is not woken while this node's own disk hangs.
+        # The machine's own timers are suspended while the local disk hangs.
         ended.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
         ended.addBoth(self._forget_reminder, number)
         self._carry_out(self.swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
@@ -246,9 +232,9 @@ class GossipProtocol(DatagramProtocol):
         self._carry_out(self.swim.update_description(self._clock.seconds(), **changes))
 
     def count_lost_datagrams(self) -> None:
-        """Count the datagrams that came too fast, and update `is_flooded`. Call this regularly.
+        """Poll the socket's drop counter and update `is_flooded`. Call periodically.
 
-        A single loss is no flood. It also happens if this process stands still for a while.
+        A flood requires drops in two consecutive polls, since a process pause also causes drops.
         """
         lost = _count_overflows(self.transport)
         is_losing = lost > self.dropped["overflow"]
@@ -257,17 +243,16 @@ class GossipProtocol(DatagramProtocol):
         self.dropped["overflow"] = lost
 
     def _give_way(self) -> None:
-        """Let the reactor do other work before it reads the next datagrams.
+        """Yield to the reactor before reading more datagrams.
 
-        Twisted reads until no datagram is left, or until it has 256 KiB. A flood of small or empty
-        datagrams could keep it there for ever.
+        Twisted reads up to 256 KiB per event, which a flood of empty datagrams never reaches.
         """
         port = self.transport
         if isinstance(port, Port):
             port.maxThroughput = 0
             self._clock.callLater(0, setattr, port, "maxThroughput", Port.maxThroughput)
 
-    # Carrying out the machine's effects.
+    # Effect execution.
 
     def _note_heard(self, origin: MemberId, now: float) -> None:
         if self.swim.member(origin.name) is not None:
@@ -278,7 +263,7 @@ class GossipProtocol(DatagramProtocol):
             return
         for effect in effects:
             if isinstance(effect, Reminded):
-                self._host.reminded(effect)  # It matters most while the disk fails.
+                self._host.reminded(effect)  # Bypass the queue, which a failing disk blocks.
                 continue
             kept = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
             if kept or len(self._pending) < PENDING_MAX:
@@ -330,7 +315,7 @@ class GossipProtocol(DatagramProtocol):
     def _send(self, effect: SendDatagram) -> None:
         where = self.resolver.now(effect.address)
         if where is None:
-            return  # The name is still being looked up. A datagram may be lost.
+            return  # Not resolved yet; treat as packet loss.
         data = self._codec.encode(effect.message)
         self.packets["out", KINDS[type(effect.message)]] += 1
         self.bytes["out"] += len(data)
@@ -338,7 +323,7 @@ class GossipProtocol(DatagramProtocol):
         try:
             transport.write(data, where)
         except (OSError, ValueError, OverflowError) as error:
-            # The port or the kind of address is not usable. That is no worse than a lost datagram.
+            # Unusable port or address family; treat as packet loss.
             self.dropped["unsendable"] += 1
             log.debug("A datagram to {to} could not be sent: {why}", to=effect.address, why=error)
 
@@ -346,7 +331,7 @@ class GossipProtocol(DatagramProtocol):
         self._carry_out(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
 
     def _persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
-        """Go on, or try again later. Until the incarnation is on disk, nothing may be sent."""
+        """Resume sending once the incarnation is durable, or schedule a retry."""
         if not isinstance(failure, Failure):
             self._persist_fault.succeeded()
             self._persisting_since = None
@@ -381,7 +366,7 @@ class GossipProtocol(DatagramProtocol):
 
 
 def _count_overflows(port: object) -> int:
-    """Return how many datagrams the kernel has dropped, because nobody read them in time."""
+    """Return the number of datagrams dropped because the socket's receive buffer was full."""
     if isinstance(port, Port) and sys.platform == "linux":
         with suppress(OSError):  # Linux before 4.12 does not count them.
             told = port.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36)

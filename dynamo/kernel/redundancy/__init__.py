@@ -1,10 +1,10 @@
-"""The one source of truth for redundancy. docs/internals/kernel/redundancy.md has the design.
+"""Determines how many host failures the data can survive (docs/internals/kernel/redundancy.md).
 
-rules         the state of a file and of each partition, and the guard against loss; no I/O
-reachability  which members are down, and whether the others can form the default quorums
-holdings      reads which replicas and fragments this disk stores
-locator       asks the members for their holdings of some files
-inventory     the task that finds the files which are not stored as planned
-comparison    finds the writes that this member has missed, even if no hint is left
-service       this member's report, and the survey of all members
+rules         health of files and partitions, and the data-loss check for removals; no I/O
+reachability  which members are down, and whether the rest can form the default quorums
+holdings      reads which replicas and fragments the local disk stores
+locator       queries all members for their replicas and fragments of given files
+inventory     background scan for damaged or misplaced files
+comparison    finds writes that this member missed, even without a hint
+service       builds this member's report, and collects all reports into a survey
 """

@@ -1,8 +1,8 @@
-"""Verifies that this member has the writes that the other owners of its partitions have.
+"""Detects writes that this member has missed, by comparing Merkle trees with the other owners.
 
-A missed write normally leaves a hint. But a coordinator can crash before it stores one, a full disk
-can refuse it, and its holder can be lost. Each such event begins a new *epoch*, in which the Merkle
-trees are compared once. The comparison only reads, and runs only when a survey asks for it.
+A missed write normally leaves a hint, but hints can be lost to a coordinator crash, a full disk or
+a failed fallback. Each such event starts a new *epoch*, in which the trees are compared once. The
+comparison is read-only, and runs only on demand, during a redundancy survey.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dynamo.kernel.wire.peer_messages import Inspect, TreeRoots
 from dynamo.runtime.outcomes import results_in_batches
 
 SLICE_S = 1.0
-"""Seconds of work for one survey. The next survey continues it."""
+"""Time budget per survey. The next survey resumes the comparison."""
 
 RETRY_S = 0.2
 AT_ONCE = 8
@@ -36,10 +36,10 @@ Partitions = dict[int, tuple[int, ...]]
 
 @attrs.define(eq=False)
 class PartitionCheck(PartitionSync):
-    """A search for writes that only `peer` has. It stays at the first one until that arrives."""
+    """Scans a partition for writes that only `peer` has, pausing at each until it is repaired."""
 
     missed: Record | None = None
-    """The peer's record of the current key, as first seen. Later writes need not have arrived."""
+    """The peer's record when the missed write was found. Newer writes may still be in flight."""
 
     is_repair_requested: bool = False
 
@@ -62,7 +62,7 @@ class PartitionCheck(PartitionSync):
             await records.load([record_id])
             mine = records.read_owned_and_held(*record_id, whole=False)[0]
         except Corrupt:
-            return None  # The inventory reports it.
+            return None  # The inventory reports corruption.
         bucket = records.buckets.by_id.get(record_id[0])
         if bucket is None or not (mine.siblings() or theirs.siblings()):
             return None  # Owners purge a tombstone at different moments.
@@ -72,31 +72,33 @@ class PartitionCheck(PartitionSync):
 
 @attrs.define(eq=False)
 class ReplicaComparison:
-    """This member's comparison in the latest epoch that a survey has named."""
+    """Tracks which of this member's partitions have been verified in the current epoch."""
 
     anti_entropy: AntiEntropy
     disk: DiskHealth
     epoch: bytes = b""
     _generation: int = 0
-    """Rises with each change of the epoch, which can recur if surveys see different members."""
+    """Incremented on every epoch change. Epoch values can recur if surveys see different
+    members."""
 
     _open: dict[Pair, PartitionCheck | None] = attrs.field(factory=dict)
-    """The pairs that are not verified yet. Those whose roots differ have a check."""
+    """Unverified (partition, peer, replication factor) tuples, with a check if the roots differ."""
 
     _working: DeferredLock = attrs.field(factory=DeferredLock)
     _faults_at_start: dict[str, int] = attrs.field(factory=dict)
-    """For each peer of this epoch, the number of this disk's faults when the epoch began."""
+    """The local disk's error count at the start of the epoch, by peer."""
 
     _faults_verified: dict[str, int | None] = attrs.field(factory=dict)
-    """The same for its last complete comparison. None if it had a write that is missing here."""
+    """The error count covered by each peer's last comparison; None if that found a missed write."""
 
     def may_lack_writes_of(self, peer: str) -> bool:
-        """Return True if a write was missed or refused since the last comparison with a peer."""
+        """Return True if a write was missed or failed locally since the last comparison with
+        `peer`."""
         return self._faults_verified.get(peer, 0) != sum(self.disk.faults.values())
 
     @property
     def finished_epoch(self) -> bytes:
-        """The epoch in which all partitions were verified, or b"" while any is left."""
+        """The current epoch if all partitions are verified, otherwise b""."""
         return b"" if self._open else self.epoch
 
     @property
@@ -106,13 +108,13 @@ class ReplicaComparison:
 
     @property
     def uncompared(self) -> Partitions:
-        """The partitions without a result, except those that this member is still recovering."""
+        """The partitions not yet compared, excluding those that this member is still recovering."""
         is_recovering = self.anti_entropy.context.trees.read_dependencies.is_pair_recovering
         undecided = (pair for pair, check in self._open.items() if not (check and check.missed))
         return _group(pair for pair in undecided if not is_recovering(pair))
 
     async def advance(self, epoch: bytes, peers: Collection[str]) -> None:
-        """Compare with these members for up to `SLICE_S`."""
+        """Continue the comparison with `peers` for up to `SLICE_S`."""
         context, clock = self.anti_entropy.context, self.anti_entropy.clock
         if epoch != self.epoch:
             self._remember_results()
@@ -147,7 +149,7 @@ class ReplicaComparison:
                 await results_in_batches(
                     self._compare_roots(generation, b) for b in self._batches()
                 )
-                # Checks that only wait for a repair must not use up the time of the others.
+                # Run checks that are waiting for a repair last, so they cannot starve the others.
                 checks = sorted(filter(None, self._open.values()), key=lambda c: bool(c.missed))
                 await results_in_batches(
                     (self._check(c, generation, until) for c in checks), AT_ONCE
@@ -157,7 +159,7 @@ class ReplicaComparison:
                 await deferLater(self.anti_entropy.clock, RETRY_S)  # type: ignore[arg-type]
 
     def _batches(self) -> list[list[Pair]]:
-        """Return the open pairs in batches that have the same peer and replication factor."""
+        """Batch the unverified partitions by peer and replication factor."""
         dependencies = self.anti_entropy.context.trees.read_dependencies
         groups: dict[tuple[str, int], list[Pair]] = {}
         for pair in self._open:

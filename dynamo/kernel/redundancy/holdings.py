@@ -1,4 +1,4 @@
-"""Reads which replicas and fragments this disk stores. Any thread may call these functions."""
+"""Reads which replicas and fragments the local disk stores (its "holdings"). Thread-safe."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ PAGE_ROWS, PAGE_CHUNKS = 256, 4096
 
 
 class ReferencedFile(NamedTuple):
-    """A content that a row refers to, or a corrupt row."""
+    """A file body referenced by a stored row, or a placeholder for a corrupt row."""
 
     file: FileRef
-    """The key is empty for a corrupt row of a fragment."""
+    """Has an empty key if the row is a corrupt fragment row."""
 
     chunks: Sequence[bytes] = ()
-    """The chunks that this disk should have of it."""
+    """Digests of the file's chunks that this disk should store."""
 
     is_coded: bool = False
-    """True for a record whose content is stored in fragments."""
+    """True if the row is a record whose body is erasure-coded."""
 
     @property
     def is_corrupt(self) -> bool:
@@ -48,7 +48,7 @@ class FilePage(NamedTuple):
 def read_page(
     view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
 ) -> FilePage:
-    """Return the rows of a bucket from the position `start` on."""
+    """Read one page of a bucket's rows, beginning at `start`."""
     rows: list[tuple[bytes, list[ReferencedFile]]] = []
     chunks = 0
     if table == FRAGMENTS:
@@ -95,12 +95,12 @@ def _walk_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
 
 @attrs.define(eq=False)
 class HoldingsReader:
-    """One look at some files. It checks that chunks exist, and reads none."""
+    """Inspects the local replicas and fragments of files. Checks chunks for existence only."""
 
     repair: CorruptionRepair
     checks_chunks: bool = True
     absent: list[bytes] = attrs.field(factory=list)
-    """The chunks that it has not found."""
+    """Digests of the chunks found missing."""
 
     def is_intact(self, digest: bytes) -> bool:
         """Return True if a chunk exists, and its last read has not failed."""
@@ -111,7 +111,7 @@ class HoldingsReader:
         return exists
 
     def read_holding(self, file: FileRef) -> Holding:
-        """Return what this disk stores of a file."""
+        """Return the local replica and fragments of a file, with any damage."""
         view = self.repair.records.engine.view()
         if not file.content:
             return _read_record(view, file)

@@ -1,12 +1,12 @@
-"""The inventory: finds the files of this member that are not stored as planned.
+"""A background scan for this member's damaged or misplaced files.
 
-A pass has two parts, and skips each one unless it is needed:
+A scan has two phases, each skipped unless needed:
 
-1. After a start, or after a chunk has vanished, compare the chunk files with the references.
-2. Locate the files with damage on this disk, and the erasure-coded files that this member owns.
+1. After startup, or after a chunk has vanished, compare the chunk files with the references.
+2. Locate all shards of locally damaged files, and of the erasure-coded files that this member owns.
 
-The inventory only reads. It depends on no repair task, so it stays true while they are paused or
-stuck. Nothing of it is stored: a member is unverified until its first pass has ended.
+The scan is read-only and independent of repair tasks, so it stays accurate while they are paused or
+stuck. Results are not persisted: a member is unverified until its first scan completes.
 """
 
 from __future__ import annotations
@@ -34,35 +34,36 @@ from dynamo.kernel.wire.redundancy_messages import (
 )
 
 FINDINGS_MAX = 10_000
-"""With more findings, the member counts as unverified."""
+"""Limit on findings per scan. A member that reaches it reports itself as unverified."""
 
 EXAMPLES_MAX = 3
 
 PROMPT_S = 1.0
-"""A report waits for a pass that takes at most so many seconds."""
+"""Maximum time that a redundancy report waits for a scan."""
 
 REST_FACTOR = 3
-"""A longer pass is repeated for a report only after so many times its duration."""
+"""Cooldown before a slow scan is repeated for a report, as a multiple of its duration."""
 
 
 @attrs.define(eq=False)
 class InventoryPass:
-    """The progress and the result of one pass."""
+    """The progress and results of one inventory scan."""
 
     began: float = -inf
     duration_s: float = 0.0
     disk: object = None
     placement: object = None
     damage: int = 0
-    """The state that it covers: `_disk`, `_placement` and `CorruptionRepair.found`."""
+    """The values of `_disk`, `_placement` and `CorruptionRepair.found` for which the scan is
+    valid."""
 
     folder: int = 256
-    """The first byte of the chunks that are compared next."""
+    """The next chunk directory to compare (first digest byte); 256 when done."""
 
     has_absent: bool = False
     has_damage: bool = False
     ranges: list[tuple[bytes, str, bytes]] | None = None
-    """The bucket id, table and position of the rows that are left. None during the first part."""
+    """Remaining (bucket id, table, position) ranges; None during the first phase."""
 
     inspected: dict[str, str] = attrs.field(factory=dict)
     findings: dict[PlacementFinding, None] = attrs.field(factory=dict)
@@ -71,7 +72,7 @@ class InventoryPass:
 
 @attrs.define(eq=False, slots=False)
 class Inventory(Task):
-    """The background task that keeps `last` up to date."""
+    """The background task that rescans when the disk or the placement changes."""
 
     name = "inventory"
     idle_s, busy_s = 5.0, 0.0
@@ -80,7 +81,7 @@ class Inventory(Task):
     locator: Locator
     node_state: NodeState
     last: InventoryPass = attrs.field(factory=InventoryPass)
-    """The last complete pass."""
+    """The last completed scan."""
 
     _running: InventoryPass | None = None
     _is_wanted: bool = False
@@ -92,7 +93,7 @@ class Inventory(Task):
         self._records, self._clock = self._repair.records, self._repair.clock
 
     def why_unverified(self) -> str:
-        """Return why `last` does not describe this disk, as a predicate, or ""."""
+        """Return why the last scan is out of date, as a phrase following the node's name, or ""."""
         if self.last.disk != self._disk():
             return "has not checked its chunk files yet"
         if self._repair.has_damage and self.last.damage != self._repair.found:
@@ -101,11 +102,11 @@ class Inventory(Task):
 
     @property
     def covers_placement(self) -> bool:
-        """True if `last` was made under the present ring and schemes."""
+        """True if the last scan used the current ring and erasure coding schemes."""
         return self.last.placement == self._placement()
 
     def invalidate(self) -> None:
-        """Distrust `last`, because a running member has lost fragments of unknown files."""
+        """Force a rescan after a running member has lost fragments of unknown files."""
         self._invalidations += 1
         self.wake()
 
@@ -116,7 +117,7 @@ class Inventory(Task):
         self._is_wanted = True
 
     async def refresh(self, is_outdated: bool) -> None:
-        """Repeat the pass if its result may have changed, and wait for it if that is quick."""
+        """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
         last, now = self.last, self._clock.seconds()
         is_rested = now >= last.began + (1 + REST_FACTOR) * last.duration_s
         may_repeat = last.duration_s < PROMPT_S or is_rested
@@ -129,7 +130,7 @@ class Inventory(Task):
             await waiter.addTimeout(PROMPT_S, self._clock, lambda *_: None)
 
     def is_restoring(self) -> bool:
-        return self._running is not None  # Operators wait for it before they replace a disk.
+        return self._running is not None  # Operators wait for the scan before replacing a disk.
 
     async def step(self) -> bool:
         if self._running is None:
@@ -158,7 +159,7 @@ class Inventory(Task):
         return self._repair.vanished, self._records.chunks.is_doubted
 
     def _placement(self) -> object:
-        """Return a value that changes if this member may own other files, or they may move."""
+        """Return a value that changes whenever file ownership or fragment placement may change."""
         view, coded = self._view, self.locator.coded
         owned = view.layout.order, view.ring.version, self.node_state.has_all_data
         spreading = tuple(self._records.buckets.spreading)
@@ -171,7 +172,7 @@ class Inventory(Task):
         )
 
     async def _compare_folder(self, running: InventoryPass) -> None:
-        """Queue the absent chunks of the next folder that should have any."""
+        """Check the next referenced chunk directory, and queue missing chunks for repair."""
         records = self._records
         wanted = await records.preloader.call(partial(self._read_references, running.folder))
         if not wanted:
@@ -180,7 +181,7 @@ class Inventory(Task):
         try:
             found = set(await records.chunks.names(wanted[0][0]))
         except StorageFault:
-            found = set()  # The repair reads each chunk, and tells an error from absence.
+            found = set()  # Repair reads each chunk, and distinguishes errors from absence.
         if unlisted := [digest for digest in wanted if digest not in found]:
             absent = await records.preloader.call(partial(records.missing_chunks, unlisted))
             for digest in absent:
@@ -242,7 +243,7 @@ class Inventory(Task):
             running.findings[finding] = None
         if location.state == "lost":
             known = running.lost.get(bucket_id, LostFiles(bucket_id, 0, ()))
-            # A file may be met in several tables. The count is a lower bound.
+            # A file may appear in several tables, so count only one. This gives a lower bound.
             examples = tuple(dict.fromkeys((*known.examples, key)))[:EXAMPLES_MAX]
             running.lost[bucket_id] = LostFiles(
                 bucket_id, known.count + (table == RECORDS), examples

@@ -1,4 +1,4 @@
-"""Asks the members which replicas and fragments they store of some files, and answers them."""
+"""Finds out which members store the replicas and fragments of given files."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ ANSWER_S = 10.0
 
 
 class CodedBuckets:
-    """The seam for erasure coding. This class gives the answers of a node without it."""
+    """The extension point for erasure coding. The default reports no erasure-coded buckets."""
 
     revision: int = 0
-    """Rises whenever the settings of an erasure-coded bucket change."""
+    """Incremented whenever the settings of an erasure-coded bucket change."""
 
     def schemes(self) -> Mapping[bytes, Scheme]:
         """Return the scheme of each bucket that may have erasure-coded files, by bucket id."""
@@ -30,14 +30,14 @@ class CodedBuckets:
 
 
 def list_members(view: ClusterView) -> list[str]:
-    """Return the members of both rings."""
+    """Return the names of all ring members, including both rings during a ring change."""
     rings = filter(None, (view.ring, view.second_ring))
     return sorted({member.name for ring in rings for member in ring.members})
 
 
 @attrs.define(eq=False)
 class Locator:
-    """Both ends of `InspectFiles`. `boot` is the id of this process."""
+    """Sends and serves `InspectFiles` requests. `boot` is this process's boot id."""
 
     view: ClusterView
     repair: CorruptionRepair
@@ -45,7 +45,7 @@ class Locator:
     coded: CodedBuckets = attrs.field(factory=CodedBuckets)
 
     async def answer(self, op: InspectFiles) -> HoldingsReply:
-        """Return this member's holdings, and queue the chunks that are absent for repair."""
+        """Report the local shards of the requested files, and queue missing chunks for repair."""
         if not op.files:
             return HoldingsReply(self.boot, ())
         reader = HoldingsReader(self.repair, op.checks_chunks)
@@ -68,8 +68,7 @@ class Locator:
     async def find_misplaced(
         self, files: Sequence[FileRef], seconds: float = ANSWER_S
     ) -> tuple[list[FileRef], set[str]]:
-        """Return the erasure-coded files for which a planned holder has no row, and the holders
-        that did not answer."""
+        """Return the files that lack a fragment on an assigned member, and unresponsive members."""
         schemes, asked = self.coded.schemes(), dict[str, list[FileRef]]()
         for file in dict.fromkeys(files):
             if (scheme := schemes.get(file.bucket_id)) is not None:
@@ -88,15 +87,15 @@ class Locator:
         return [file for file in files if file in misplaced], asked.keys() - replies.keys()
 
     async def locate(self, files: Sequence[FileRef], seconds: float = ANSWER_S) -> list[Location]:
-        """Return the holdings of these files on all members."""
+        """Query all members for their shards of these files."""
         found = await self._locate(files, seconds)
-        # Members answer at different moments, between which a file may move or be deleted.
+        # Recheck apparent losses: a file may have moved or been deleted between replies.
         lost = [file for file, location in found.items() if location.state == "lost"]
         found |= await self._locate(lost, seconds)
         return [found[file] for file in files]
 
     async def locate_key(self, bucket_id: bytes, key: bytes, seconds: float) -> list[Location]:
-        """Return the locations of a key's record and of its large contents."""
+        """Locate a key's record, and each chunked body that the record references."""
         (record,) = await self.locate([FileRef(bucket_id, key)], seconds)
         contents = {each for holding in record.holdings.values() for each in holding.contents}
         files = [FileRef(bucket_id, key, content) for content in sorted(contents)]

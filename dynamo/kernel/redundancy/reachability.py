@@ -1,6 +1,6 @@
-"""What liveness alone says about the default quorums. It needs no message to another member.
+"""Determines from local liveness information whether the default quorums can be met.
 
-The survey builds on it, and so do `/readyz` and the problems of members that are down.
+Used by the redundancy survey, `/readyz` and the problem reports for members that are down.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Reachability(NamedTuple):
     """The larger of the default read and write quorums."""
 
     read_quorum: int
-    """The owners of a partition that must be up for a read."""
+    """The number of a partition's owners that must be up for a read."""
 
 
 def assess_reachability(view: ClusterView, defaults: Defaults) -> Reachability:

@@ -1,4 +1,4 @@
-"""This member's report on its data, and the survey that gathers the reports of all members."""
+"""Builds this member's redundancy report, and collects all members' reports into a `Survey`."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, R
 from dynamo.runtime.outcomes import all_results
 
 ANSWER_S = 2.5
-"""Seconds that a member has for its report."""
+"""Timeout for a member's report."""
 
 HINTS_READ = 64
-"""With more hints for a member, it counts as behind in all its partitions."""
+"""A member with this many pending hints is treated as stale in all its partitions."""
 
 
 @attrs.define(eq=False, slots=False)
 class Redundancy:
-    """The redundancy of the cluster, as one member can establish it."""
+    """The service that reports on the cluster's redundancy."""
 
     view: Membership
     inventory: Inventory
@@ -54,7 +54,7 @@ class Redundancy:
         }
 
     async def survey(self) -> Survey:
-        """Ask all running members for their reports. This takes at most twice `ANSWER_S`."""
+        """Collect reports from all running members. Takes at most twice `ANSWER_S`."""
         reports = await self._ask(list_members(self.view), ReadRedundancy())
         boots = {name: report.boot for name, report in reports.items()}
         reports = _expand_inspected(reports, boots)
@@ -83,7 +83,7 @@ class Redundancy:
         return _digest([members, sorted(self._records.buckets.copy_counts(self.view.ring.copies))])
 
     def assess(self, reports: dict[str, MemberReport]) -> Survey:
-        """Return the survey of these reports, with the present ring and liveness."""
+        """Combine member reports with the current ring and liveness into a `Survey`."""
         view, buckets, names = self.view, self._records.buckets, list_members(self.view)
         up = set(filter(view.is_healthy, names))
         mute = up - reports.keys()

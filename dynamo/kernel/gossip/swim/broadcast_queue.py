@@ -1,8 +1,7 @@
-"""The queue of updates that this node still has to gossip (SWIM §4.1).
+"""The priority queue of updates awaiting dissemination (SWIM §4.1).
 
-The queue holds one update for each member, and a newer one replaces it. The update that was sent
-least often goes first. Among equals the largest that still fits goes first, then the newest. An
-update that was sent `limit` times is dropped.
+It holds only the latest update per member. Updates are ordered by fewest transmissions, then
+largest size that fits, then newest, and are dropped after `limit` transmissions.
 """
 
 from __future__ import annotations
@@ -14,15 +13,13 @@ from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import size
 
 QUEUE_MAX = 4096
-"""Number of updates held at most. If there are more, those sent most often are dropped. The
-members that miss them get the same records by a full exchange."""
+"""Queue capacity. On overflow, the most transmitted updates are left to full state exchanges."""
 
 MISFITS_MAX = 8
 """Number of updates that may fail to fit before the packet counts as full."""
 
 _Key = tuple[bool, int, int, int, str]
-"""The priority of an update. The lowest is sent first. Its parts are: False for urgent updates,
-the number of times sent, the negative size, the negative serial number, and the member's name."""
+"""Sort key, lowest first: (not urgent, transmissions, -size, -serial number, member name)."""
 
 
 def retransmit_limit(multiplier: int, members: int) -> int:
@@ -48,8 +45,7 @@ class BroadcastQueue:
         return name in self._items
 
     def add(self, update: Update, *, first: bool = False) -> None:
-        """Queue an update about a member, in place of an older one. `first` puts it before all
-        others, however often it has been sent."""
+        """Queue an update, replacing any for the same member. `first` gives it top priority."""
         name = update.member.name
         if name not in self._items and len(self._items) >= self._limit:
             self._drop_some()
@@ -57,16 +53,14 @@ class BroadcastQueue:
         self._put((not first, 0, -size(update), -self._count, name), update)
 
     def forget(self, name: str) -> None:
-        """Drop the update about a member."""
         self._items.pop(name, None)
 
     def clear(self) -> None:
-        """Drop all updates."""
         self._items.clear()
         self._heap.clear()
 
     def take(self, room: int, limit: int) -> list[Update]:
-        """Return the next updates that fit into `room` bytes, and count each as sent once more."""
+        """Return the next updates that fit into `room` bytes, and count their transmission."""
         taken: list[tuple[_Key, Update]] = []
         misfits: list[_Key] = []
         while self._heap and len(misfits) < MISFITS_MAX:
@@ -100,8 +94,7 @@ class BroadcastQueue:
             self._heap = sorted(held for held, _ in self._items.values())
 
     def _drop_some(self) -> None:
-        """Drop a sixteenth of the queue. All updates must be sorted to find the worst, so it pays
-        to drop several at once."""
+        """Evict the most transmitted sixteenth of the queue. Batching amortizes the sort."""
         worst = sorted(self._items.values(), key=lambda item: item[0][:2])
         count = max(1, self._limit // 16)
         for key, _ in worst[-count:]:

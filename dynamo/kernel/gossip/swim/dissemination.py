@@ -1,8 +1,7 @@
-"""The sending of messages, each with as many updates as fit into its datagram (SWIM §4.1).
+"""Sends gossip messages with piggybacked updates (SWIM §4.1).
 
-While there are updates to spread, gossip rounds send them to random members too. Without updates
-there are no such rounds. A message to a member that is held suspect or dead begins with this
-accusation. So the member can refute it at once (Lifeguard §IV-C, the buddy system).
+While updates are queued, gossip rounds also push them to random members. A message to a suspect or
+dead member starts with that status, so that it can refute promptly (Lifeguard §IV-C, buddy system).
 """
 
 from __future__ import annotations
@@ -19,37 +18,31 @@ from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first
 
 HEADER_BYTES = 2
-"""Number of bytes by which the header of the list of updates may grow when it is filled."""
+"""Bytes by which the MessagePack array header may grow as updates are added."""
 
 
 @attrs.define(eq=False)
 class Disseminator:
-    """The part of the machine that sends messages and spreads updates."""
-
     _local: MachineState
     _table: MemberTable
     rumours: BroadcastQueue = attrs.field(factory=BroadcastQueue)
-    """The updates that still have to be spread."""
     _last: float = float("-inf")
     """Time of the last gossip round."""
 
     @property
     def retransmit_limit(self) -> int:
-        """The number of times this node sends each update, at the present size of the cluster."""
+        """The number of times each update is sent, at the current cluster size."""
         return retransmit_limit(self._local.settings.retransmit_multiplier, self._table.running)
 
     def broadcast(self, update: Update, *, first: bool = False) -> None:
-        """Spread an update with every message, and start a gossip round.
-
-        The round starts at once, or one `gossip_interval` after the last one. `first` puts the
-        update before all others.
-        """
+        """Queue an update, with top priority if `first`, and schedule a rate-limited gossip
+        round."""
         self.rumours.add(update, first=first)
         earliest = self._last + self._local.settings.gossip_interval
         self._local.timers.set_earlier((self._gossip,), max(self._local.now, earliest))
 
     def broadcast_self(self) -> None:
-        """Spread this node's own record before all other updates."""
+        """Broadcast this node's own record with top priority."""
         self.broadcast(Update(self._local.me), first=True)
 
     def _gossip(self) -> None:
@@ -69,22 +62,20 @@ class Disseminator:
             local.timers.set((self._gossip,), local.now + local.settings.gossip_interval)
 
     def send_news(self, entry: Entry) -> None:
-        """Send updates to a member. The first one is the accusation against the member, if there
-        is one."""
+        """Send queued updates to a member, preceded by its own status if it is suspect or dead."""
         entry.told = self._local.now
         self.send(entry.member.address, GossipMessage(self._local.origin), entry)
 
     def send_record(self, address: str, member: MemberRecord) -> None:
-        """Send one record to an address, whichever node is there."""
+        """Send a single member record to an address."""
         self._put(address, GossipMessage(self._local.origin, (Update(member),)))
 
     def send(self, address: str, message: Message, to: Entry | None = None) -> None:
-        """Send a message with as many updates as fit. `to` is the member that should read it.
+        """Send a message to the member `to`, piggybacking as many updates as fit.
 
-        Without a secret, only a known address of a member gets updates. Otherwise an attacker
-        could forge a sender address, and have large datagrams sent there. With a secret, any other
-        address gets no more than the accusation against its member. An attacker can send old pings
-        from there, and each queued update is sent only a few times. So the members would miss it.
+        Queued updates go only to a member's known address. Otherwise, forged pings could amplify
+        traffic, and replayed pings could use up the updates' retransmissions. With a secret, other
+        addresses still receive the member's own suspect or dead status.
         """
         is_known = to is not None and to.member.address == address
         if not self._local.secret and not is_known:
@@ -95,8 +86,7 @@ class Disseminator:
             updates.append(Update(to.member, to.accuser))
         if is_known and self.rumours and not self._shares_fate(message):
             room = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
-            # The accusation is attached already. A queued update about the same member would
-            # repeat it.
+            # Do not repeat the recipient's status, which is already attached.
             subject = to.member.name if updates and to is not None else ""
             taken = self.rumours.take(room, self.retransmit_limit)
             updates += [update for update in taken if update.member.name != subject]
@@ -113,19 +103,19 @@ class Disseminator:
         return not entry.member.is_running
 
     def _shares_fate(self, message: Message) -> bool:
-        """Return True if a message probes a member, and another one of its host is suspect.
+        """Return True for a ping to a host on which another member is already suspect.
 
-        Such probes come many at once, and would use up the updates on members that are dead.
+        Such pings come in bursts, and would waste retransmissions on dead members.
         """
         beside = self._table.running_beside(message.target) if isinstance(message, Ping) else ()
         return any(entry.member.liveness is Liveness.SUSPECT for entry in beside)
 
     def _listens(self, entry: Entry) -> bool:
-        """Return True if gossip rounds reach this member. A member that died recently is included,
-        so that it can refute if it is up after all."""
+        """Return True for a valid gossip target. Recently dead members qualify, so they can
+        refute."""
         name = entry.member.name
         if not is_first(name) and host_of(name) != host_of(self._local.me.name):
-            # A dead host would swallow many updates. If it is up, its first member passes them on.
+            # Avoid wasting updates on a dead host. If it is up, its primary process relays them.
             return entry.member.liveness is Liveness.ALIVE
         recent = self._local.now - entry.since <= self._local.settings.gossip_to_dead
         return entry.member.is_running or (entry.member.liveness is Liveness.DEAD and recent)

@@ -1,8 +1,7 @@
-"""The effects that `SwimMachine` asks its caller to carry out.
+"""The I/O actions that `SwimMachine` returns for its caller to execute in order.
 
-The caller carries out the effects of each call in their order. The number in a
-`PersistIncarnation` must be on disk before any later effect is carried out, also one of a later
-call. The caller need not wait for the other effects.
+`PersistIncarnation` must be durable before any later effect, even one from a later call. The other
+effects need not be awaited.
 """
 
 from __future__ import annotations
@@ -17,23 +16,22 @@ from dynamo.kernel.gossip.swim.messages import Message
 Event = Literal[
     "joined", "changed", "suspected", "cleared", "failed", "left", "returned", "replaced", "reaped"
 ]
-"""The kind of change of a member's record:
+"""The kinds of membership event:
 
-- `joined`: the member was not known before.
-- `changed`: a live member published a new description of itself.
-- `suspected`: the member was alive and is now suspect.
-- `cleared`: the member was suspect and is alive.
-- `failed`: the member is now held dead.
-- `left`: the member has stopped or left.
-- `returned`: the member was dead or had left, and is alive again.
+- `joined`: a previously unknown member appeared.
+- `changed`: a live member updated its metadata.
+- `suspected`, `cleared`: a member went from alive to suspect, or back.
+- `failed`: a member was declared dead.
+- `left`: a member shut down or was decommissioned.
+- `returned`: a failed or stopped member is alive again.
 - `replaced`: a process with another identity took over the name.
-- `reaped`: the record was forgotten.
+- `reaped`: the record was purged.
 """
 
 
 @attrs.frozen
 class SendDatagram:
-    """A message to encode and send over UDP. It is no error if the datagram is lost."""
+    """Send a message over UDP, best effort."""
 
     address: str
     message: Message
@@ -41,11 +39,7 @@ class SendDatagram:
 
 @attrs.frozen
 class ProbeByStream:
-    """A question over peer HTTP whether a member answers at its address.
-
-    Pass the outcome to `SwimMachine.stream_probe_ended`. An outcome that comes too late is
-    ignored.
-    """
+    """Probe a member over peer HTTP, and pass the outcome to `SwimMachine.stream_probe_ended`."""
 
     member: MemberRecord
     number: int
@@ -54,10 +48,7 @@ class ProbeByStream:
 
 @attrs.frozen
 class ExchangeState:
-    """A full exchange over peer HTTP with the node at `address`.
-
-    Send `SwimMachine.state()`, and pass the answer to `SwimMachine.receive_state`.
-    """
+    """Send `SwimMachine.state()` over peer HTTP, and pass the response to `receive_state`."""
 
     address: str
     name: str = ""
@@ -66,12 +57,12 @@ class ExchangeState:
 
 @attrs.frozen
 class MemberChanged:
-    """A change of what this node believes about a member."""
+    """A change in this node's view of a member."""
 
     event: Event
     member: MemberRecord
     before: MemberRecord | None
-    """The record held until now, or None for a new member."""
+    """The previous record, or None for a new member."""
     cause: str
     """The reason for the change, as one phrase for the log."""
 
@@ -85,7 +76,7 @@ class PersistIncarnation:
 
 @attrs.frozen
 class PersistMembers:
-    """The known members, to be stored for the next start. It is harmless if the latest are lost."""
+    """Persist the member list for the next start, best effort."""
 
     members: tuple[MemberRecord, ...]
 
@@ -97,18 +88,14 @@ class OperatorNotice:
     code: Literal[
         "udp_blocked", "name_contended", "other_cluster", "refuted", "stalled", "elsewhere"
     ]
-    """The kind of event, which also determines the meaning of `name` and `detail`:
+    """The event type, which determines the meaning of `name` and `detail`:
 
-    - `udp_blocked`: the member `name` answers over TCP but not over UDP.
-    - `name_contended`: a live member at the address `detail` has this node's name. This node waits
-      for it to go.
-    - `other_cluster`: the node `name` sent its state, but belongs to the cluster `detail`.
-    - `refuted`: others held this node to be `name` ("suspect" or "dead") because of `detail`. This
-      node has refuted it.
-    - `stalled`: this process did not run for `detail` seconds, which is longer than the time-out
-      of a probe.
-    - `elsewhere`: others say that this node is at the address `detail`. A copy of this data
-      directory may run there.
+    - `udp_blocked`: member `name` responds over TCP but not over UDP.
+    - `name_contended`: a live member at address `detail` has this node's name; this node waits.
+    - `other_cluster`: node `name` belongs to the cluster `detail`.
+    - `refuted`: this node refuted the status `name` ("suspect" or "dead"), caused by `detail`.
+    - `stalled`: this process was paused for `detail` seconds, longer than the probe timeout.
+    - `elsewhere`: peers know this node at address `detail`, perhaps from a copied data directory.
     """
     name: str
     detail: str = ""
@@ -116,33 +103,29 @@ class OperatorNotice:
 
 @attrs.frozen
 class Reminded:
-    """A reminder from the member `name` (`dynamo.kernel.gossip.swim.reminders`).
-
-    The caller need not wait for the disk before it carries this out.
-    """
+    """Member `name` reports that this node missed a change. Need not wait for pending disk
+    writes."""
 
     name: str
     is_unreachable: bool
-    """True if that member cannot reach this node's TCP port."""
+    """True if the sender cannot reach this node's TCP port."""
 
 
 @attrs.frozen
 class ReminderEnded:
-    """The end of a reminder: the member will catch up before it serves again."""
+    """A missed-change notification has completed: the member will catch up before serving again."""
 
     number: int
 
 
 @attrs.frozen
 class GossipStopped:
-    """The end of the machine, which sends nothing more."""
+    """Gossip has terminated, and will send nothing more."""
 
     cause: Literal["left", "name_taken"]
-    """`left`: the announcement of the leave has been sent. `name_taken`: another node has this
-    node's name, so this node must not go on under it."""
+    """`left`: shutdown was announced. `name_taken`: this node lost its name to another."""
     winner: MemberRecord | None = None
-    """The member that has the name. None if the machine has left, or has waited too long for the
-    name."""
+    """The member that won the name conflict. None after a shutdown or a timeout."""
 
 
 Effect = (

@@ -1,8 +1,7 @@
-"""The helper's side of an indirect probe: this node pings a target for another member.
+"""The relay side of an indirect probe (ping-req): pings a target on behalf of another member.
 
-The helper pings under a number of its own, and forwards the ack under the requester's number. If
-there is no ack at 80 % of the time it was given, the helper sends a nack. It still forwards an ack
-that comes later.
+The relay uses its own sequence number, and forwards the ack with the requester's. At 80 % of the
+timeout it sends a nack, but still forwards a later ack.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from dynamo.kernel.gossip.swim.messages import Ack, Nack, Ping, PingRequest
 from dynamo.kernel.gossip.swim.state import MachineState
 
 RELAYS_MAX = 256
-"""Number of requests handled at the same time. Further requests are ignored."""
+"""Maximum number of concurrent relayed probes. Further requests are ignored."""
 
 PATIENCE_MS_MAX = 30_000
-"""Longest time in milliseconds that a requester may ask for."""
+"""Upper limit on the requester's timeout."""
 
 
 class Relay(NamedTuple):
-    """A request that this node is handling, and the address to which the answer goes."""
+    """A pending ping-req and its reply address."""
 
     request: PingRequest
     sender: str
@@ -33,13 +32,13 @@ class Relay(NamedTuple):
 
 @attrs.define(eq=False)
 class IndirectProbes:
-    """The probes that this node makes for other members."""
+    """The probes that this node relays for other members."""
 
     _local: MachineState
     _table: MemberTable
     _disseminator: Disseminator
     _relays: dict[int, Relay] = attrs.field(factory=dict)
-    """The requests by the number of this node's own ping."""
+    """Pending requests by the sequence number of this node's ping."""
 
     def request(self, sender: str, message: PingRequest) -> None:
         """Ping the target for the member at the address `sender`."""
@@ -49,12 +48,11 @@ class IndirectProbes:
             return
         number = local.rng.getrandbits(32)
         self._relays[number] = Relay(message, sender)
-        # The requester chooses this time, so it has to be limited.
         patience = min(max(message.patience_ms, 1), PATIENCE_MS_MAX) / 1000
         if local.settings.lifeguard:
             nack_at = local.now + patience * local.settings.nack_share
             local.timers.set((self._nack, number), nack_at)
-        # Keep the request for longer than that, because a late ack is still forwarded.
+        # Outlive the timeout, so that a late ack is still forwarded.
         local.timers.set((self._expire, number), local.now + 2 * patience)
         ping = Ping(local.origin, number, message.target, message.identity)
         self._disseminator.send(message.address, ping, self._table.get(message.target))
@@ -70,7 +68,6 @@ class IndirectProbes:
             self._expire(number)
 
     def _nack(self, number: int) -> None:
-        """Tell the requester that there is no answer yet."""
         self._answer(self._relays[number], Nack)
 
     def _answer(self, relay: Relay, kind: type[Ack | Nack]) -> None:
@@ -78,6 +75,5 @@ class IndirectProbes:
         self._disseminator.send(relay.sender, answer, self._table.get(relay.request.origin.name))
 
     def _expire(self, number: int) -> None:
-        """Forget a request, because nobody waits for its answer any more."""
         self._relays.pop(number, None)
         self._local.timers.cancel((self._expire, number))

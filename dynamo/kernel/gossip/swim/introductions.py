@@ -1,15 +1,12 @@
-"""The check of records that strangers may have forged, in a cluster without a shared secret.
+"""Challenge-response verification of member records in clusters without a shared secret.
 
-Without a secret, anybody can send a datagram that names members. So a record counts at once only
-if a known member sent it, and it is news about a member that this node knows too. Before this node
-accepts a new member, or a known one with another identity or address, it asks that member. It
-sends a ping with a random number to the stated address. Only a process that gets the datagrams for
-this address can answer with the same number. If a few pings remain unanswered, the record is
-dropped until it is heard again. UDP may be blocked, so a member that was named in a full exchange
-is also asked over TCP.
+Without a secret, datagrams can be forged. A record is accepted directly only if both its sender and
+its subject are known members. A new member, identity or address is first challenged with a ping
+that carries a random number, which only the real recipient can echo. Records from a full state
+exchange may also be verified over TCP, in case UDP is blocked. Unconfirmed records are dropped.
 
-With a secret, every datagram comes from a member, and this node believes it. It also believes all
-it hears while it knows no layout yet, because a new node has to trust its seeds.
+Verification is skipped with a secret, and before the node has a layout, since a new node must trust
+its seeds.
 """
 
 from __future__ import annotations
@@ -33,39 +30,38 @@ from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.state import MachineState
 
 WAITING_MAX = 1024
-"""Number of members asked at the same time. If there are more, the oldest question is dropped."""
+"""Maximum number of pending challenges. On overflow, the oldest is dropped."""
 
 PINGS_MAX = 3
-"""Number of pings to a member that was named by another member. A stranger that names itself gets
-one ping, so it cannot make this node send more datagrams than it sends itself."""
+"""Pings per challenge if a member reported the record. Unknown senders get only one, to prevent
+traffic amplification."""
 
 STREAMS_MAX = 8
-"""Number of members asked over TCP at the same time."""
+"""Maximum number of concurrent TCP challenges."""
 
 LEAP_MAX = 2**20
-"""Largest step by which an unconfirmed record may raise a member's incarnation. So a forged record
-cannot use up the numbers that the member needs to refute it."""
+"""Maximum incarnation increase without confirmation, so that a forged record cannot exhaust the
+numbers needed to refute it."""
 
 
 @attrs.define
 class Question:
-    """A member that was asked to confirm its record."""
+    """A pending challenge that asks a member to confirm its record."""
 
     member: MemberRecord
-    """The record to confirm."""
     source: str
-    """Name of the member that reported the subject as suspect, dead or left, as in `Update`."""
+    """See `Update.source`."""
     cause: str
-    """The way in which this node heard of the record, as a phrase for the log."""
+    """How this node learned of the record, for the log."""
     pings: int
-    """Number of pings that may still be sent."""
+    """Remaining ping attempts."""
     stream: bool
-    """True if the member may be asked over TCP as well."""
+    """True if the challenge may fall back to TCP."""
 
 
 @attrs.define(eq=False)
 class Introductions:
-    """The records that wait until their subject has confirmed them."""
+    """Holds untrusted member records until their subjects confirm them."""
 
     _local: MachineState
     _table: MemberTable
@@ -73,17 +69,17 @@ class Introductions:
     _liveness: LivenessRules
     _refutation: Refutation
     _questions: dict[int, Question] = attrs.field(factory=dict)
-    """The questions by the number in their pings."""
+    """Pending challenges by ping sequence number."""
     _numbers: dict[tuple[str, int, str], int] = attrs.field(factory=dict)
-    """The same numbers by the name, identity and address that an answer confirms."""
+    """Challenge numbers by (name, identity, address)."""
     _streams: set[int] = attrs.field(factory=set)
 
     def hear(self, message: Message) -> None:
-        """Take over those updates of a datagram that count now."""
+        """Apply a datagram's trusted updates, and challenge or drop the rest."""
         local, origin = self._local, message.origin
         is_member, cause = local.trusts_hearsay or self.knows(origin), f"told by {origin.name}"
         for update in message.updates:
-            # Without a secret, a stranger may only speak for itself.
+            # Without a secret, an unknown sender may report only its own record.
             if not is_member and update.member.name != origin.name:
                 local.add_count("hearsay")
             elif validation_error(update.member):
@@ -94,7 +90,7 @@ class Introductions:
                 self.learn(update, cause)
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
-        """Apply a record that counts. `exchange` is True if it was part of a full exchange."""
+        """Apply a trusted record. `exchange` is True if it came from a full state exchange."""
         if update.member.name == self._local.me.name:
             self._refutation.handle_evidence(update.member, cause)
         else:
@@ -108,10 +104,10 @@ class Introductions:
     def accepts(
         self, update: Update, cause: str, *, member: bool, asked: bool = False, stream: bool = False
     ) -> bool:
-        """Return True if a record counts now. If only its subject can confirm it, ask the subject.
+        """Return True if a record can be trusted now; otherwise challenge its subject if possible.
 
-        `member` is True if a known member sent the record, and `asked` if it came in answer to a
-        question of this node. `stream` is True if the subject may be asked over TCP.
+        `member`: a known member sent the record. `asked`: it is a response to this node's request.
+        `stream`: the challenge may use TCP.
         """
         heard, held = update.member, self._held(update.member.name)
         if held is not None:
@@ -120,20 +116,19 @@ class Introductions:
                 # Only another process that runs elsewhere can take the name from this one.
                 mine = heard.identity == held.identity or heard.address == held.address
                 same = mine or not heard.is_running
-            # A claim that is not newer can only add a worse liveness, for which a known member's
-            # word is enough.
+            # Without a newer incarnation, a record can only worsen the liveness, which any known
+            # member may report.
             if heard.claim <= held.claim:
                 return member and (same or heard.claim < held.claim)
             if same and member and heard.incarnation - held.incarnation <= LEAP_MAX:
                 return True
         if heard.is_running:
             self._ask(update, cause, member=member, stream=stream)
-        # A member that is dead or has left cannot confirm anything. The word of a node that was
-        # asked has to do.
+        # A dead or stopped member cannot confirm, so trust the node that was queried.
         return asked and not heard.is_running and held is not self._local.me
 
     def ack(self, origin: MemberId, number: int) -> bool:
-        """Handle an ack. Return False if it answers no question from here."""
+        """Handle an ack. Return False if it matches no pending challenge."""
         question = self._questions.get(number)
         if question is None:
             return False
@@ -146,7 +141,7 @@ class Introductions:
         return True
 
     def streamed(self, number: int, outcome: Outcome) -> None:
-        """Handle the outcome of a question over TCP."""
+        """Handle the outcome of a TCP challenge."""
         self._streams.discard(number)
         if number in self._questions:
             if outcome == "answered":
@@ -155,8 +150,7 @@ class Introductions:
                 self._forget(number)
 
     def _ask_again(self, number: int) -> None:
-        """Ask a member once more, because it has not answered in time. After the last attempt,
-        drop the record."""
+        """Retry an unanswered challenge, or drop the record after the last attempt."""
         question = self._questions[number]
         if question.pings > 0:
             self._ping(number, question)

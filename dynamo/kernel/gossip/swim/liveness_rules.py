@@ -1,12 +1,11 @@
-"""The rules by which this node changes what it believes about other members (SWIM §4.2).
+"""State transitions of other members: alive, suspect, dead and left (SWIM §4.2).
 
-A record replaces the one held here only if its order is higher (`MemberRecord.order`). Gossip adds
-a new member only if the record says "alive". A full exchange also adds members that are suspect,
-dead or stopped. If a full exchange reports a member dead that is believed to be up, the member
-only becomes suspect, so that it can refute.
+A record replaces the local one only if its `MemberRecord.order` is higher. Gossip adds unknown
+members only if they are alive; a full state exchange also adds suspect, dead and stopped ones. If
+an exchange reports a running member as dead, it only becomes suspect, so that it can refute.
 
-This node declares a member dead when a suspicion has timed out. The only exception is a member
-whose address answers as another node. Its incarnation is over at once.
+A member is declared dead when its suspicion times out, or as soon as a different node responds at
+its address.
 """
 
 from __future__ import annotations
@@ -24,24 +23,23 @@ from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.gossip.swim.suspicion import Suspicion
 
 MEMBERS_MAX = 10_000
-"""Number of records held at most. If there are that many, new members are ignored."""
+"""Maximum size of the member table. Further members are ignored."""
 
 
 @attrs.define(eq=False)
 class LivenessRules:
-    """The part of the machine that applies evidence about other members to the table."""
+    """Applies gossip updates and probe results to the member table."""
 
     _local: MachineState
     _table: MemberTable
     _disseminator: Disseminator
     _suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
-    """The running suspicions by the suspect's name."""
+    """Active suspicions by member name."""
     on_suspected: Callable[[Entry], None] = lambda entry: None
     """`Prober.confirm`, which may probe a member that others suspect."""
 
     def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
-        """Apply a record about another member that came from outside. `exchange` is True if it was
-        part of a full exchange."""
+        """Apply a received record about another member. `exchange` marks a full state exchange."""
         heard = update.member
         entry = self._table.get(heard.name)
         if entry is None:
@@ -80,10 +78,10 @@ class LivenessRules:
             self._accept(entry, entry.member.with_liveness(Liveness.DEAD), me, cause)
 
     def remember(self, member: MemberRecord) -> None:
-        """Add a member known from this node's own disk.
+        """Restore a member from the persisted list.
 
-        A member that had left or was dead stays so. A member that was up is suspected until this
-        node hears of it or the suspicion times out. Other nodes are not told of this suspicion.
+        Dead and left members keep their state. Running members are suspected, without gossiping the
+        suspicion, until there is an update or it times out.
         """
         cause = "known from before the start"
         if not member.is_running:
@@ -99,10 +97,10 @@ class LivenessRules:
         self._local.report_change("suspected", suspected, alive, "not heard of since the start")
 
     def _expire(self, name: str) -> None:
-        """Declare a member dead because its suspicion has timed out.
+        """Declare a member dead after its suspicion has timed out.
 
-        If the member has answered this node since the suspicion began, its refutation is probably
-        on its way. Then it gets more time: the shortest time-out, counted from that answer.
+        If it has responded since the suspicion began, a refutation is probably in flight, so wait
+        for the minimum timeout from that response.
         """
         entry, running = self._table.get(name), self._suspicions.get(name)
         assert entry is not None, "a suspected member is in the table"
@@ -120,15 +118,14 @@ class LivenessRules:
         self._accept(entry, dead, self._local.me.name, cause)
 
     def shift(self, seconds: float) -> None:
-        """Extend all suspicions by the time in which this process did not run."""
+        """Extend all suspicions by the duration of a local process pause."""
         for running in self._suspicions.values():
             running.shift(seconds)
 
     def reap(self) -> None:
-        """Forget members that left long ago, and the oldest if there are too many that left or
-        died.
+        """Purge expired member tombstones, and the oldest ones beyond `tombstone_max`.
 
-        A member that was only stopped still owns data, so it is never forgotten for its age.
+        A stopped member still owns data, so its record never expires by age.
         """
         settings, now = self._local.settings, self._local.now
         for liveness in (Liveness.LEFT, Liveness.DEAD):
@@ -148,8 +145,8 @@ class LivenessRules:
         if len(self._table) >= MEMBERS_MAX:
             self._local.add_count("members_full")
             return
-        # A dead or stopped member may still own data, so this node has to know it. And it takes a
-        # member that it knows from its disk to be up, until it hears that this one has left.
+        # Dead and stopped members may still own data, so add them. Also accept the departure of a
+        # persisted member, which would otherwise be assumed to be up.
         known = self._table.remembered.get(heard.name)
         is_gone = known is not None and not heard.is_running and heard.order > known.order
         if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard) or is_gone):
@@ -164,7 +161,7 @@ class LivenessRules:
                 self._accept(entry, heard, update.source, cause)
 
     def _accept(self, entry: Entry, heard: MemberRecord, source: str, cause: str) -> None:
-        """Replace the record of a known member. All changes from evidence go through here."""
+        """Replace a known member's record, update its suspicion, and broadcast the change."""
         before = entry.member
         self._local.timers.cancel((self._expire, before.name))
         self._suspicions.pop(before.name, None)
@@ -181,7 +178,7 @@ class LivenessRules:
     def _limit_tombstones(self, member: MemberRecord) -> None:
         if not member.is_running:
             most = self._local.settings.tombstone_max
-            # The margin avoids a search through the whole table for each further member.
+            # The margin amortizes the table scan.
             if self._table.count(member.liveness) > most + most // 4:
                 self.reap()
 
@@ -194,8 +191,6 @@ class LivenessRules:
         self._set_timer(entry.member.name, running)
 
     def _set_timer(self, name: str, running: Suspicion) -> None:
-        """Set the timer of a suspicion. If its time-out was shortened into the past, it ends
-        now."""
         self._local.timers.set((self._expire, name), max(running.ends_at, self._local.now))
 
     def _confirm(self, entry: Entry, source: str) -> None:
@@ -205,10 +200,9 @@ class LivenessRules:
             self._disseminator.broadcast(Update(entry.member, source))
 
     def _answer_stale(self, entry: Entry) -> None:
-        """Spread an accusation again, after somebody sent the older news that the member is alive.
+        """Rebroadcast a member's suspect or dead status in response to a stale "alive" update.
 
-        The sender does not know the accusation yet. The accused member must also hear it, or it
-        cannot refute it.
+        The sender has not learned it yet, and the member itself must learn it in order to refute.
         """
         is_accused = entry.member.liveness is not Liveness.ALIVE
         is_quiet = self._local.now - entry.told >= self._local.settings.probe_interval
@@ -218,13 +212,12 @@ class LivenessRules:
 
 
 def _stopped(member: MemberRecord) -> bool:
-    """Return True if the member announced a stop but not that it leaves the ring. It will be
-    back."""
+    """Return True if the member shut down gracefully, but remains in the ring."""
     return member.liveness is Liveness.LEFT and member.role is Role.ACTIVE
 
 
 def _event(before: MemberRecord, after: MemberRecord) -> Event | None:
-    """Return the name of a change, or None if the caller need not hear of it."""
+    """Classify a record change as an `Event`, or return None if it is insignificant."""
     if after.liveness is Liveness.ALIVE and before.identity != after.identity:
         return "replaced"
     if before.liveness is after.liveness:

@@ -1,26 +1,17 @@
-"""The membership protocol of one node: SWIM with Lifeguard, without any I/O.
+"""The SWIM membership protocol with Lifeguard, as a state machine without I/O.
 
-`SwimMachine` finds out which nodes exist and which of them are up. It touches no socket, no disk
-and no clock. The caller passes in each event with the present time, and gets back a list of
-effects to carry out (`dynamo.kernel.gossip.swim.effects`).
+Each call takes an event and the monotonic time `now`, in seconds, and returns effects to execute
+(`dynamo.kernel.gossip.swim.effects`). The caller must:
 
-The caller has these duties:
-
-1. Create the machine with this node's own record, the members stored last, and a `random.Random`
-   of its own. The record's `incarnation` is read from disk, or is 0 on a new data directory.
-2. Call `join` with the addresses of the seeds. No other call does anything before that.
-3. Carry out the effects of each call in their order. The number in a `PersistIncarnation` must be
-   on disk before any later effect is carried out.
-4. Call `tick` at `wake_at`, which any call may change. Calling it late is harmless.
-5. Decode each datagram and pass it to `receive` with the "host:port" it came from. Replies go
-   there.
-6. Serve full exchanges: pass a peer's state to `receive_state`, and answer with `state()`. For an
-   `ExchangeState` effect, send `state()` and pass the answer to `receive_state` with the address
-   asked.
-7. Call `report_request` with the outcome of the node's own requests to its peers.
-8. Call `announce_stop` before stopping, and go on until `GossipStopped`.
-
-`now` is in seconds on a monotonic clock, so a wrong or changing wall clock has no influence.
+1. Construct it with this node's record (the persisted incarnation, or 0), the persisted member list
+   and a dedicated `random.Random`.
+2. Call `join` with the seed addresses. Earlier calls have no effect.
+3. Execute effects in order, waiting for each `PersistIncarnation` to become durable.
+4. Call `tick` at `wake_at`, which any call may change. A late call is harmless.
+5. Pass each decoded datagram to `receive`, with its source "host:port".
+6. Serve full state exchanges with `receive_state` and `state()`.
+7. Report the outcomes of peer requests to `report_request`.
+8. Call `announce_stop` at shutdown, and keep running until `GossipStopped`.
 
 Sources: Das, Gupta and Motivala, "SWIM" (DSN 2002); Dadgar, Phillips and Currey, "Lifeguard"
 (2017).
@@ -88,8 +79,7 @@ class SwimMachine:
         remembered: Iterable[MemberRecord] = (),
         secret: bool = True,
     ) -> None:
-        """Create the machine. `secret` is True if the cluster has a shared secret, so that only
-        members can send messages to this node."""
+        """`secret` is True if messages are authenticated with a shared secret."""
         check(me)
         awareness = Awareness(settings.awareness_max if settings.lifeguard else 1)
         me = me.with_incarnation(me.incarnation, Liveness.ALIVE)
@@ -118,7 +108,7 @@ class SwimMachine:
 
     @property
     def joined(self) -> bool:
-        """True if this node belongs to a cluster, even if only to one that it founded itself."""
+        """True if this node has joined or bootstrapped a cluster."""
         return self._joiner.joined and not self._local.stopped
 
     @property
@@ -133,7 +123,7 @@ class SwimMachine:
 
     @property
     def reminder_s(self) -> float:
-        """The longest time that a reminder takes, in seconds."""
+        """The maximum duration of `remind`, including retries."""
         return reminders.SENT_MAX * reminders.step_s(self._local.settings)
 
     @property
@@ -143,7 +133,7 @@ class SwimMachine:
 
     @property
     def counters(self) -> dict[str, int]:
-        """Counts of the events that are worth a metric, by the event's name."""
+        """Event counters for metrics."""
         return {**self._local.counts, "rumours_dropped": self._disseminator.rumours.dropped}
 
     def member(self, name: str) -> MemberRecord | None:
@@ -162,15 +152,15 @@ class SwimMachine:
         return frozenset(e.member.name for e in self._table if e.blocked and e.member.is_running)
 
     def state(self) -> State:
-        """Return everything this node knows, to be sent in a full exchange."""
+        """Return all member records, for a full state exchange."""
         return State(self._local.cluster, self._local.origin, self.members())
 
     # Events that callers pass in.
 
     def join(self, now: float, seeds: Iterable[str], *, is_complete: bool = True) -> list[Effect]:
-        """Start looking for the cluster, at `seeds` and at the members known from disk.
+        """Start joining through `seeds` and the persisted members.
 
-        `is_complete` is False while a seed's host name is unresolved. No cluster is founded then.
+        `is_complete` is False while a seed name is unresolved, which prevents bootstrapping.
         """
         assert not self._started, "join must be called only once"
         self._local.now = now
@@ -198,7 +188,7 @@ class SwimMachine:
         return self._leave_call()
 
     def tick(self, now: float) -> list[Effect]:
-        """Do everything that is due at `now`."""
+        """Run all timers that are due."""
         if not self._enter_call(now):
             return []
         while not self._local.stopped and (key := self._local.timers.pop_due(now)):
@@ -207,8 +197,7 @@ class SwimMachine:
         return self._leave_call()
 
     def receive_state(self, now: float, remote: State, asked: str | None = None) -> list[Effect]:
-        """Handle the full state of a peer. `asked` is the address to which this node had sent its
-        own state, or None if the peer started the exchange."""
+        """Merge a peer's full state. `asked` is its address if this node initiated the exchange."""
         if self._enter_call(now):
             self._joiner.exchanged(remote, asked)
         return self._leave_call()
@@ -221,10 +210,9 @@ class SwimMachine:
         return self._leave_call()
 
     def report_request(self, now: float, name: str, ok: bool) -> list[Effect]:
-        """Report that a request of the store to the member `name` was answered, or was not.
+        """Feed the outcome of a peer request to the failure detector.
 
-        An answer proves that the member is up, as an ack does. A failure only brings the next
-        probe forward, because a request can also fail for other reasons.
+        Success counts as an ack. A failure may have other causes, so it only triggers a probe.
         """
         entry = self._table.get(name)
         if self._enter_call(now) and entry is not None and not self._local.is_stopping:
@@ -235,10 +223,10 @@ class SwimMachine:
         return self._leave_call()
 
     def remind(self, now: float, name: str, number: int, *, is_deaf: bool = False) -> list[Effect]:
-        """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
+        """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
-        `number` is above 0, and differs from that of every other reminder in progress. `is_deaf`
-        is True if the member is known to drop reminders.
+        `number` must be positive and unique among pending reminders. `is_deaf` means that the
+        member's release does not support reminders.
         """
         if self._enter_call(now):
             self._reminders.remind(name, number, is_deaf=is_deaf)
@@ -265,10 +253,7 @@ class SwimMachine:
         return self._leave_call()
 
     def announce_stop(self, now: float) -> list[Effect]:
-        """Announce that this process stops, so that its peers do not take the end for a failure.
-
-        `GossipStopped` follows as soon as the announcement had time to spread.
-        """
+        """Announce a graceful shutdown. Emits `GossipStopped` after allowing time to propagate."""
         if not self._enter_call(now) or self._local.is_stopping:
             return self._leave_call()
         local = self._local
@@ -276,7 +261,7 @@ class SwimMachine:
         local.timers.cancel((self._prober.probe_next,))
         self._joiner.stop()
         self._disseminator.broadcast_self()
-        # Tell some members at once, without waiting for a gossip round.
+        # Notify some members directly, without waiting for a gossip round.
         for entry in self._table.sample(
             self._disseminator.retransmit_limit, lambda e: e.member.is_running
         ):
@@ -288,10 +273,10 @@ class SwimMachine:
     # Internals.
 
     def _enter_call(self, now: float) -> bool:
-        """Set the time of this call. Return False if the machine has not started or has stopped.
+        """Advance the machine's clock. Return False if it is not running.
 
-        If a wake-up comes more than `stall_min` too late, this process itself stood still. Answers
-        may have arrived unread in that time, so all deadlines are put off by the delay.
+        A timer more than `stall_min` overdue indicates a local pause. Acks may be waiting unread,
+        so all deadlines are postponed by the delay.
         """
         local = self._local
         if local.stopped or not self._started:
@@ -322,13 +307,12 @@ class SwimMachine:
             case Ping() | Reminder():
                 if isinstance(message, Reminder):
                     if not self._local.secret and reader is None:
-                        return  # A stranger must not keep this node busy.
+                        return  # Unknown senders must not trigger catch-up work.
                     self._local.effects.append(Reminded(origin.name, message.is_unreachable))
                 ack = Ack(self._local.origin, message.number)
                 near = reader is not None and reader.member.address == sender
-                # Without a secret the sender's address may be forged. An ack that is longer than
-                # the ping would let an attacker multiply traffic towards that address. So would an
-                # ack after another answer.
+                # Without a secret the source address may be forged. To prevent amplification, never
+                # send an unknown address more bytes than it sent.
                 if self._local.secret or near or self._sent_to(sender) + size(ack) <= size(message):
                     self._disseminator.send(sender, ack, reader)
             case PingRequest():
@@ -358,12 +342,10 @@ class SwimMachine:
     def _compare_claim(
         self, sender: str, origin: MemberId, entry: Entry | None, answered: bool
     ) -> None:
-        """Compare the sender's claim to its name with the record held here, and settle a
-        difference.
+        """Reconcile the sender's incarnation and identity with the local record.
 
-        If the sender's claim is newer, this node asks it for a full exchange. If the sender lost
-        its name, or is held dead, this node tells it so. `answered` is True if the message was a
-        ping: the ack to it has just told a dead member that it is held dead.
+        A newer sender triggers a full state exchange. A superseded or dead sender is notified.
+        `answered` means that an ack has already carried the dead status.
         """
         local = self._local
         if origin.name == local.me.name:
@@ -380,11 +362,10 @@ class SwimMachine:
             self._correct(sender, origin, entry.member)
 
     def _correct(self, sender: str, origin: MemberId, member: MemberRecord) -> None:
-        """Send a sender the record that this node holds of its name.
+        """Send a stale sender the local record for its name.
 
-        Without a secret the sender's address may be forged. Then the record only goes to the
-        address where the member is known to be. Any other sender is asked over TCP instead, so
-        that a short forged datagram cannot make this node send a long one to a victim.
+        Without a secret, the source address may be forged. To prevent amplification, the record
+        then goes only to the member's known address, and other senders are contacted over TCP.
         """
         if self._local.secret:
             self._disseminator.send_record(sender, member)

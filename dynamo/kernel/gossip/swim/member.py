@@ -1,13 +1,12 @@
-"""The record of one member, and the order that decides which of two records counts.
+"""The gossiped member record, and the precedence between conflicting records.
 
-Only the member itself starts a new incarnation of its record. It does so whenever it changes
-anything about itself. Other members may only add a worse liveness to an existing incarnation. So
-the records of one name are totally ordered by (incarnation, identity, liveness). The highest one
-wins, in whatever order the records arrive. This is SWIM §4.2 with "left" as a fourth state and
-without SWIM's final `confirm`.
+Only a member itself increments its incarnation, on every change to its record. Others may only
+worsen the liveness within an incarnation. Records are totally ordered by (incarnation, identity,
+liveness), and the highest wins. This is SWIM §4.2 with a fourth state, "left", and without an
+irreversible `confirm`.
 
-The identity is a random number that belongs to a data directory. After a restart a node has the
-same identity and a higher incarnation. Another process under the same name has another identity.
+The identity is the data directory's random id. It distinguishes a restarted node from a different
+node with the same name.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ META_BYTES_MAX = 128
 """Size limit of `MemberRecord.meta`. Publish larger data elsewhere, and only its digest here."""
 
 SPEAKS_TLS = b"t"
-"""The first byte in the metadata of members that talk to others over TLS."""
+"""The first byte of `meta` if the member uses TLS for peer traffic."""
 
 _INVITED = re.compile(rb"p(\d{1,4});")
-"""The part of the metadata that tells `MemberRecord.invited`."""
+"""Encoding of `MemberRecord.invited` in `meta`."""
 
 _DISKS = re.compile(rb"d(\d{1,10});")
-"""The part of the metadata that tells `MemberRecord.disks_digest`."""
+"""Encoding of `MemberRecord.disks_digest` in `meta`."""
 
 FIXED_BYTES = 80
 """An upper bound for the numbers and headers in an encoded record."""
@@ -48,7 +47,7 @@ IDENTITY_MAX = 2**32 - 1
 
 
 class Liveness(IntEnum):
-    """The believed state of a member's process. Within one incarnation the higher value wins."""
+    """A member's failure detector state. Within one incarnation, the higher value wins."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -57,12 +56,12 @@ class Liveness(IntEnum):
 
     @property
     def word(self) -> str:
-        """The name shown to people, such as "alive"."""
+        """The display name, such as "alive"."""
         return self.name.lower()
 
 
 class Role(IntEnum):
-    """A member's part in the ring, which does not depend on its liveness."""
+    """A member's ring status, independent of its liveness."""
 
     JOINING = 0
     ACTIVE = 1
@@ -74,50 +73,49 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     identity: int
-    """Random number of the member's data directory."""
+    """The random id of the member's data directory."""
     address: str
-    """Address for gossip and peer HTTP, as "host:port" that others can dial."""
+    """The advertised "host:port" for gossip and peer HTTP."""
     incarnation: int = 0
-    """Number that the member raises with every change of its record. 0 means that the member has
-    not claimed its name yet, so that any claim outranks it."""
+    """Incremented by the member on every change. 0 until it has claimed its name."""
     liveness: Liveness = Liveness.ALIVE
     role: Role = Role.JOINING
     api: str = ""
-    """Address for clients, as "host:port" that others can dial."""
+    """The advertised "host:port" for clients."""
     zone: str = ""
     weight: float = 1.0
     """Share of the data relative to other members."""
     meta: bytes = b""
-    """Data that the member publishes. Only the properties below give it a meaning here."""
+    """Extensible metadata, parsed by the properties below."""
     layout: int = 0
     """Version of the layout that all requests of this member use (its acked layout)."""
     synced: int = 0
-    """Latest layout version for which this member holds all the data it has to hold."""
+    """The latest layout version for which this member has received all its data."""
 
     @property
     def order(self) -> tuple[int, int, int]:
-        """Sort key among records of one name. The record with the higher order counts."""
+        """Precedence among records with the same name; the highest wins."""
         return (self.incarnation, self.identity, int(self.liveness))
 
     @property
     def claim(self) -> tuple[int, int]:
-        """Sort key of the member's claim to its name, without the liveness."""
+        """Precedence in a name conflict: like `order`, but ignoring liveness."""
         return (self.incarnation, self.identity)
 
     @property
     def speaks_tls(self) -> bool:
-        """True if others should talk to the member over TLS."""
+        """True if peers should connect to this member over TLS."""
         return self.meta.startswith(SPEAKS_TLS)
 
     @property
     def invited(self) -> int:
-        """The number of processes that may take part, if this is the first member of their host."""
+        """For a host's primary process, how many of the host's processes may join."""
         found = _INVITED.search(self.meta)
         return int(found[1]) if found else 1
 
     @property
     def disks_digest(self) -> int:
-        """A number that changes with the disks that the member tells of, or 0 if it has none."""
+        """A hash of the member's advertised disks, or 0 if it has none."""
         found = _DISKS.search(self.meta)
         return int(found[1]) if found else 0
 
@@ -128,12 +126,10 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def has_left(self) -> bool:
-        """True if the member left for good. A member that was only stopped keeps its place in the
-        ring."""
+        """True if the member was decommissioned, rather than just stopped."""
         return self.liveness is Liveness.LEFT and self.role is Role.LEAVING
 
     def with_liveness(self, liveness: Liveness) -> MemberRecord:
-        """Return the same incarnation of this record with another liveness."""
         return msgspec.structs.replace(self, liveness=liveness)
 
     def with_incarnation(
@@ -156,7 +152,7 @@ class MemberId(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """A member's record on its way through the cluster."""
+    """A gossiped member record."""
 
     member: MemberRecord
     source: str = ""
@@ -167,12 +163,12 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def with_invited(meta: bytes, count: int) -> bytes:
-    """Return the metadata of a member that invites `count` processes, itself included."""
+    """Return `meta` updated to let `count` processes of the host join, including the primary."""
     return _INVITED.sub(b"", meta) + (b"p%d;" % count if count > 1 else b"")
 
 
 def with_disks_digest(meta: bytes, digest: int) -> bytes:
-    """Return the metadata of a member whose disks have this digest."""
+    """Return `meta` with the disk digest replaced."""
     return _DISKS.sub(b"", meta) + (b"d%d;" % digest if digest else b"")
 
 
@@ -187,7 +183,7 @@ def is_address(text: str) -> bool:
 
 
 def validation_error(member: MemberRecord) -> str:
-    """Return why a record from outside cannot be accepted, as one word, or "" if it can."""
+    """Return a one-word reason why a member record is invalid, or "" if it is valid."""
     name, address = member.name, member.address
     if not name or not address:
         return "empty"

@@ -1,9 +1,7 @@
-"""The table of all other members, with the order in which they are probed.
+"""The table of other members, with a randomized round-robin probe order (SWIM §4.3).
 
-The probe order is a shuffled list that is walked through again and again (SWIM §4.3). A new member
-is inserted at a random position, and the list is shuffled after each pass. So one member probes
-another at least once in 2n - 1 periods. Members that left stay in the table for a while as
-tombstones, up to a limit.
+New members are inserted at a random position, and the order is reshuffled after each round, so each
+member is probed at least once in 2n - 1 periods. Departed members remain as tombstones for a time.
 """
 
 from __future__ import annotations
@@ -19,29 +17,27 @@ from dynamo.kernel.hosts import host_of, index_of
 
 @attrs.define
 class Entry:
-    """A member's record, and what only this node knows about the member."""
+    """A member's record, plus local bookkeeping that is not gossiped."""
 
     member: MemberRecord
     since: float
     """Time at which the member's liveness last changed."""
     accuser: str = ""
-    """Name of the member that reported this one as suspect, dead or left. Empty for a live
-    member."""
+    """The member that reported this one as suspect, dead or left; "" if alive."""
     answered_at: float = float("-inf")
-    """Time at which the member last answered a question of this node."""
+    """When the member last responded to this node."""
     asked: float = float("-inf")
     """Time at which this node last began to probe the member."""
     told: float = float("-inf")
-    """Time at which this node last told the member, or everybody, what it believes about the
-    member."""
+    """When this node last sent or broadcast the member's status, for rate limiting."""
     blocked: bool = False
     """True if the member answers over TCP but not over UDP."""
     ignored: tuple[int, int, int] | None = None
-    """The order of the member's record when the member last left a reminder unanswered."""
+    """The `MemberRecord.order` at which the member last failed to acknowledge a `Reminder`."""
 
 
 class MemberTable:
-    """The other members by name. The table makes no decisions about them."""
+    """The other members, indexed by name, host and liveness."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -52,7 +48,7 @@ class MemberTable:
         self._running: dict[str, set[str]] = {}
         """The names of the members that are believed to be up, by host."""
         self.remembered: dict[str, MemberRecord] = {}
-        """Members known from disk that have no entry yet. Each of them gets one in the end."""
+        """Persisted members that have not been added to the table yet."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -61,16 +57,14 @@ class MemberTable:
         return iter(self._entries.values())
 
     def get(self, name: str) -> Entry | None:
-        """Return the member's entry, or None if the name is unknown."""
         return self._entries.get(name)
 
     def known_members(self) -> tuple[MemberRecord, ...]:
-        """Return all records, with those that are only `remembered`."""
+        """Return all records, including persisted members not yet in the table."""
         known = self.remembered | {entry.member.name: entry.member for entry in self}
         return tuple(known.values())
 
     def count(self, liveness: Liveness) -> int:
-        """Return the number of members with this liveness."""
         return self._counts[liveness]
 
     @property
@@ -79,11 +73,11 @@ class MemberTable:
         return 1 + self._counts[Liveness.ALIVE] + self._counts[Liveness.SUSPECT]
 
     def hosts_running(self, me: str) -> int:
-        """Return the number of hosts believed to be up, with that of this node, called `me`."""
+        """Return the number of hosts believed to be up, including the host of this node, `me`."""
         return len(self._running) + (host_of(me) not in self._running)
 
     def running_beside(self, name: str) -> list[Entry]:
-        """Return the other members on the host of a member that are believed to be up, by index."""
+        """Return the other running members on the same host as `name`, in process order."""
         names = sorted(self._running.get(host_of(name), ()), key=index_of)
         return [self._entries[other] for other in names if other != name]
 
@@ -101,7 +95,7 @@ class MemberTable:
             self._counts[entry.member.liveness] -= 1
             if entry.member.liveness is not member.liveness:
                 entry.since = now
-            # Another process has the name now. The old one's answers prove nothing about it.
+            # A different node now has the name, so discard its predecessor's probe results.
             if entry.member.identity != member.identity:
                 entry.answered_at, entry.blocked = float("-inf"), False
             entry.member = member
@@ -110,7 +104,6 @@ class MemberTable:
         return entry
 
     def remove(self, name: str) -> None:
-        """Forget a member completely."""
         entry = self._entries.pop(name)
         self._counts[entry.member.liveness] -= 1
         index = self._order.index(name)
@@ -142,9 +135,9 @@ class MemberTable:
         return None
 
     def sample(self, count: int, wanted: Callable[[Entry], bool]) -> list[Entry]:
-        """Return up to `count` different members for which `wanted` is true, in a random choice."""
+        """Return a random sample of up to `count` members that satisfy `wanted`."""
         found: dict[str, Entry] = {}
-        # In a large table a few random tries usually suffice, and save a look at every member.
+        # In a large table, rejection sampling usually avoids a full scan.
         if len(self._order) > 4 * count:
             for _ in range(3 * count):
                 name = self._order[self._rng.randrange(len(self._order))]

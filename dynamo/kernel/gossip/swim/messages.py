@@ -1,15 +1,7 @@
-"""The messages between members: the datagrams of SWIM §3-4, and the full state.
+"""Gossip messages: the datagrams of SWIM §3-4, and the full state exchanged over peer HTTP.
 
-    Ping           asks a member whether it is up
-    PingRequest    asks a helper to ping `target`
-    Ack            answers a ping, also when a helper forwards it
-    Nack           says that the helper is up but has no answer yet (Lifeguard, LHA-Probe)
-    GossipMessage  carries updates only
-    Reminder       says that the receiver has missed something, and is answered by an Ack
-    State          carries everything the sender knows, for a full exchange over peer HTTP
-
-An answer carries the `number` of its question. A node also answers a ping that was meant for
-another `target`, and `origin` then shows which node it is. Every datagram may carry `updates`.
+A reply echoes the request's `number`. A node also acks a ping meant for another `target`, so that
+`origin` reveals who has the address. Any datagram may piggyback `updates`.
 """
 
 from __future__ import annotations
@@ -19,7 +11,7 @@ import msgspec
 from dynamo.kernel.gossip.swim.member import MemberId, MemberRecord, Update
 
 DATAGRAM_BYTES_MAX = 1400
-"""Size limit of a whole datagram. It fits into an Ethernet frame with room to spare."""
+"""Maximum datagram size, safely below the Ethernet MTU."""
 
 ENVELOPE_BYTES_MAX = 40
 """The part of a datagram that is not the message: version, checksum, nonce and tag."""
@@ -30,7 +22,7 @@ Updates = tuple[Update, ...]
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The question whether `target` runs at this address under `identity`."""
+    """A direct probe of the member `target` with the given `identity`."""
 
     origin: MemberId
     number: int
@@ -40,7 +32,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class PingRequest(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The request to a helper to ping `target` at `address`."""
+    """An indirect probe (ping-req): asks a relay to ping `target` at `address`."""
 
     origin: MemberId
     number: int
@@ -48,12 +40,12 @@ class PingRequest(msgspec.Struct, frozen=True, array_like=True, tag=2):
     identity: int
     address: str
     patience_ms: int
-    """Time in milliseconds after which the requester stops waiting for an answer."""
+    """The requester's timeout."""
     updates: Updates = ()
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The answer that the target is up, from the target itself or from a helper."""
+    """Acknowledges a `Ping` or `Reminder`, directly or through a relay."""
 
     origin: MemberId
     number: int
@@ -61,7 +53,7 @@ class Ack(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Nack(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The answer of a helper that is up itself but has heard nothing from the target."""
+    """A relay's report that the target has not responded yet (Lifeguard, LHA-Probe)."""
 
     origin: MemberId
     number: int
@@ -76,12 +68,12 @@ class GossipMessage(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Reminder(msgspec.Struct, frozen=True, array_like=True, tag=50):
-    """The news that the sender has changed a bucket or a key without the receiver."""
+    """Notifies the receiver that it missed a change to a bucket or an access key."""
 
     origin: MemberId
     number: int
     is_unreachable: bool = False
-    """True if the news is instead that the sender cannot reach the receiver's TCP port."""
+    """If True, reports instead that the sender cannot reach the receiver's TCP port."""
     updates: Updates = ()
 
 
@@ -95,16 +87,15 @@ KINDS: dict[type, str] = {
     GossipMessage: "gossip",
     Reminder: "reminder",
 }
-"""The name of each kind of message in the metrics."""
+"""Metric labels by message type."""
 
 
 class State(msgspec.Struct, frozen=True, array_like=True):
-    """Everything one side of a full exchange knows."""
+    """A node's complete member list, for a full state exchange (push-pull)."""
 
     cluster: str
     origin: MemberId
     members: tuple[MemberRecord, ...]
-    """All records the sender holds, its own included."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

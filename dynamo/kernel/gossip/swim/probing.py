@@ -1,20 +1,14 @@
-"""The probes by which this node finds out whether the others are up (SWIM §3.1, §4.3, Lifeguard
-§IV-A).
+"""Failure detection probes (SWIM §3.1, §4.3; Lifeguard §IV-A).
 
-A probe begins with a ping. If no ack comes within `probe_timeout`, helpers are asked to ping the
-target as well, and peer HTTP is tried at the same time. If there is no answer at `probe_deadline`,
-the target becomes suspect.
+If a ping gets no ack within `probe_timeout`, relays ("helpers") ping the target, and peer HTTP is
+tried in parallel. At `probe_deadline` the target becomes suspect. If even the relays' nacks are
+missing, the fault may be local.
 
-A helper without an answer sends a nack at 80 % of the time it was given. If this node does not
-even get the nacks, the fault may be its own.
+A node that learns of a suspicion may probe the suspect immediately, which speeds up both refutation
+and confirmation.
 
-A node that hears of a suspicion may probe the suspect at once. On average, twice as many nodes do
-so as confirmations are needed. So a healthy suspect hears of the suspicion sooner, and a dead one
-is confirmed sooner.
-
-The members of a host often fail together. So helpers come from other hosts, and a node that finds
-one member silent probes the others of that host at once. For the same reason, only the first member
-of a host probes at the full rate.
+Members on one host often fail together. Relays are therefore chosen from other hosts, a failed
+probe triggers probes of the target's whole host, and only primary processes probe at the full rate.
 """
 
 from __future__ import annotations
@@ -33,14 +27,14 @@ from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first
 
 PROBES_MAX = 64
-"""Number of probes that may run at the same time."""
+"""Maximum number of concurrent probes."""
 
 FURTHER_SLOWER_MIN = 4
-"""The further members of a host wait as many times longer between two probes as it has members, and
-at least so many times."""
+"""Non-primary processes multiply the probe interval by their host's member count, or at least
+this."""
 
 REFUSED_SHARE = 0.25
-"""Share of their time that the helpers still get after the target's port refused a connection."""
+"""Fraction of the indirect probe timeout that remains after a refused TCP connection."""
 
 Outcome = Literal["answered", "refused", "failed", "other"]
 """Result of a probe over TCP:
@@ -54,21 +48,19 @@ Outcome = Literal["answered", "refused", "failed", "other"]
 
 @attrs.define
 class Probe:
-    """A running probe of one member."""
-
     member: MemberRecord
     number: int
     helpers: frozenset[str] = frozenset()
-    """Names of the members that were asked to ping the target too."""
+    """The members asked to probe the target indirectly."""
     missing: set[str] = attrs.field(factory=set)
-    """Names of the helpers that have sent neither an ack nor a nack."""
+    """Relays that have sent neither an ack nor a nack."""
     refused: bool = False
     """True if the target's port refused a TCP connection."""
 
 
 @attrs.define(eq=False)
 class Prober:
-    """The probes that this node makes for itself."""
+    """Schedules this node's probes and handles their results."""
 
     _local: MachineState
     _table: MemberTable
@@ -80,8 +72,7 @@ class Prober:
         self._liveness.on_suspected = self.confirm
 
     def start(self) -> None:
-        """Schedule the first probe at a random time, so that nodes started together do not probe
-        in step."""
+        """Schedule the first probe with jitter, to desynchronize nodes that start together."""
         wait = self._local.rng.uniform(0, self._local.settings.probe_interval)
         self._local.timers.set((self.probe_next,), self._local.now + wait)
 
@@ -92,7 +83,7 @@ class Prober:
         if not is_first(local.me.name):
             interval *= max(FURTHER_SLOWER_MIN, 1 + len(self._table.running_beside(local.me.name)))
         local.timers.set((self.probe_next,), local.now + local.awareness.scale(interval))
-        # Probes within its host do not use up the turn of a first member, which watches the others.
+        # A primary process continues until it has probed a member on another host.
         watches_hosts = is_first(local.me.name) and self._table.hosts_running(local.me.name) > 1
         while (entry := self._table.next_target()) is not None:
             self.probe(entry)
@@ -116,14 +107,14 @@ class Prober:
         self.ping(entry, number)
 
     def ping(self, entry: Entry, number: int = 0) -> None:
-        """Send a ping. Number 0 belongs to no probe. Such a ping only tells a member that it is
-        held dead, so that it can refute."""
+        """Send a ping. Number 0 is not a probe; it only prompts a "dead" member to refute."""
         member = entry.member
         message = Ping(self._local.origin, number, member.name, member.identity)
         self._disseminator.send(member.address, message, entry)
 
     def confirm(self, entry: Entry) -> None:
-        """Perhaps probe a member that others suspect. The decision is random."""
+        """Probe a suspect with a probability that yields enough confirmations across the
+        cluster."""
         settings, me = self._local.settings, self._local.me.name
         if not is_first(me):
             return  # A host confirms only once.
@@ -133,18 +124,14 @@ class Prober:
             self.probe(entry)
 
     def probe_soon(self, entry: Entry) -> None:
-        """Probe a member out of turn, because a request of the store to it failed.
-
-        Nothing happens if this node probed the member less than one `probe_interval` ago.
-        """
+        """Probe a member ahead of schedule, unless it was probed within the last
+        `probe_interval`."""
         if self._local.now - entry.asked >= self._local.settings.probe_interval:
             self.probe(entry)
 
     def correct_false_death(self, entry: Entry) -> None:
-        """Note that the member answered this node, which ends all probes of it.
-
-        If the member is held dead, it is told so and can refute.
-        """
+        """Record a response from a member, and end its probes. If marked dead, prompt it to
+        refute."""
         entry.answered_at = self._local.now
         for probe in list(self._probes.values()):
             if probe.member.name == entry.member.name:
@@ -155,8 +142,7 @@ class Prober:
             self.ping(entry)
 
     def _ask_helpers(self, number: int) -> None:
-        """Ask helpers to ping the target too, because it did not answer in time. Also try it over
-        TCP."""
+        """Start indirect and TCP probes after a direct ping has timed out."""
         probe = self._probes[number]
         local, member = self._local, probe.member
         settings = local.settings
@@ -178,7 +164,7 @@ class Prober:
             local.effects.append(ProbeByStream(member, number))
 
     def _choose_helpers(self, target: str) -> list[Entry]:
-        """Return helpers from third hosts. If there are too few, add members of this host."""
+        """Choose relays on hosts other than this one and the target's, or else on this host."""
         me, count = self._local.me.name, self._local.settings.indirect_probes
         hosts = (host_of(me), host_of(target))
         chosen = self._table.sample(
@@ -194,7 +180,7 @@ class Prober:
         if probe is None:
             return False
         entry = self._table.get(probe.member.name)
-        # A helper forwards the target's ack under its own name.
+        # A relay forwards the target's ack under its own name.
         if origin.name in probe.helpers:
             self._succeed(probe)
         elif (origin.name, origin.identity) == (probe.member.name, probe.member.identity):
@@ -206,7 +192,7 @@ class Prober:
         return True
 
     def nack(self, origin: MemberId, number: int) -> None:
-        """Note that a helper is up but has no answer from the target."""
+        """Record that a relay is reachable, although the target has not responded to it."""
         probe = self._probes.get(number)
         if probe is not None:
             probe.missing.discard(origin.name)
@@ -221,8 +207,7 @@ class Prober:
             self._succeed(probe)
         elif outcome == "refused":
             settings, local = self._local.settings, self._local
-            # Nothing listens at the address. The helpers still get some time, in case only this
-            # node is refused.
+            # Still wait briefly for the relays, in case only this node is refused.
             rest = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
             probe.refused = True
             local.timers.set_earlier((self._fail, number), local.now + rest)
@@ -233,8 +218,7 @@ class Prober:
         """Suspect the target, because no answer came before the deadline."""
         probe = self._probes[number]
         self._finish(probe)
-        # Missing nacks mean that this node itself may be cut off. A refused connection proves that
-        # it is not.
+        # Missing nacks suggest that this node is partitioned, unless a TCP reset reached it.
         if not probe.refused:
             self._local.awareness.change_by(len(probe.missing) if probe.helpers else 1)
         entry = self._table.get(probe.member.name)

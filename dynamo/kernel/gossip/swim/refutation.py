@@ -1,15 +1,10 @@
-"""The reaction of this node to accusations, and to other processes that claim its name.
+"""Refutes suspicions about this node, and resolves conflicts over its name.
 
-This node refutes an accusation by a higher incarnation (SWIM §4.2), which is on disk before it is
-sent.
+A refutation is a higher incarnation (SWIM §4.2), persisted before it is sent.
 
-If two processes have one name, the one with the higher (incarnation, identity) goes on and the
-other stops. Claims only rise, so two processes can never each see the other above itself. Exactly
-one of them survives.
-
-A new node has no incarnation yet. It never takes a name from a member that is up. It can take the
-name of a dead member, by an incarnation far above the last one. So the dead process loses if it
-comes back.
+If two processes share a name, the one with the lower (incarnation, identity) stops. These values
+only increase, so exactly one survives. A new node never takes the name of a live member. It takes a
+dead member's name with a much higher incarnation, so that the old process loses if it returns.
 """
 
 from __future__ import annotations
@@ -20,28 +15,27 @@ from dynamo.kernel.gossip.swim.member import INCARNATION_MAX, MemberRecord
 from dynamo.kernel.gossip.swim.state import NEVER, MachineState
 
 TAKEOVER_LEAP = 1024
-"""The step above the incarnation of a dead member by which a new node claims its name."""
+"""The incarnation increase with which a new node takes over a dead member's name."""
 
 
 class Refutation:
-    """This node's claim to its own name."""
+    """Maintains this node's incarnation in response to gossip about its own name."""
 
     def __init__(self, local: MachineState, disseminator: Disseminator) -> None:
         self._local = local
         self._disseminator = disseminator
         self.contested = False
-        """True while a live member holds the name and this node waits for it to go."""
+        """True while this node waits for a live member to release its name."""
         self._objected = self._looked = float("-inf")
-        """Times at which this node last told a rival of its claim, and last looked for a copy of
-        itself."""
+        """Rate limiting: the times of the last `_object_to` and the last duplicate check."""
 
     def claim(self) -> None:
-        """Claim the name by a new incarnation, and spread the claim."""
+        """Increment this node's incarnation and broadcast its record."""
         self._local.raise_incarnation(self._local.me.incarnation + 1)
         self._announce_claim()
 
     def handle_evidence(self, heard: MemberRecord, cause: str) -> None:
-        """Handle a record about this node's own name that came from outside."""
+        """Handle a received member record that has this node's name."""
         # No valid incarnation would be left to refute such a record.
         if heard.incarnation >= INCARNATION_MAX - TAKEOVER_LEAP:
             self._local.add_count("bad_member")
@@ -59,7 +53,7 @@ class Refutation:
             self._local.stop(GossipStopped("name_taken"))
 
     def _object_to(self, rival: MemberRecord) -> None:
-        """Tell the others, and a process with a lower claim to the name, that the name is taken."""
+        """Assert this node's name to the cluster, and to a rival with lower precedence."""
         local = self._local
         if local.now - self._objected >= local.settings.gossip_interval:
             self._objected = local.now
@@ -68,8 +62,7 @@ class Refutation:
                 self._tell_of_me(rival.address)
 
     def _hear_of_me(self, heard: MemberRecord, cause: str) -> None:
-        """Refute a record of this very node if it accuses the node or is newer than its own
-        record."""
+        """Refute a record of this node that has a worse liveness or a higher incarnation."""
         local = self._local
         if heard.is_running and heard.address != local.me.address:
             self._look_for_duplicate(heard)
@@ -85,10 +78,9 @@ class Refutation:
             local.effects.append(OperatorNotice("refuted", heard.liveness.word, cause))
 
     def _tell_of_me(self, address: str) -> None:
-        """Tell a process that claims this node's name about this node.
+        """Send this node's record to a process that uses the same name.
 
-        Without a secret the address may be forged, and this node's record may be longer than the
-        message that named the address. So the process is told over TCP.
+        Without a secret, use TCP, since a forged address could be used for UDP amplification.
         """
         local = self._local
         if local.secret:
@@ -105,10 +97,10 @@ class Refutation:
         if local.now - self._looked >= local.settings.seed_interval:
             self._looked = local.now
             local.effects.append(OperatorNotice("elsewhere", heard.name, heard.address))
-            self._tell_of_me(heard.address)  # So a duplicate looks for this node, too.
+            self._tell_of_me(heard.address)  # Lets a duplicate detect the conflict too.
 
     def _yield_to(self, heard: MemberRecord) -> None:
-        """React to a higher claim to this node's name: take the name over, stop, or wait."""
+        """Handle a higher-precedence record with this node's name: take over, stop or wait."""
         local = self._local
         # The holder is gone if it is dead, or if this process has its address now.
         ended = not heard.is_running or heard.address == local.me.address

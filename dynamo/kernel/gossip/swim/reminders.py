@@ -1,9 +1,8 @@
-"""Reminders, which tell a member over UDP that the others go on without it.
+"""Reminders: UDP notifications that a member has missed a change and must catch up.
 
-A member may answer every probe and still miss changes, because its TCP port is closed or its disk
-fails. A reminder makes it ask the others what it has missed. If it does not answer the reminder, it
-is suspected. The suspicion reaches it through any member, and has the same effect when it refutes
-it. That also works with older releases, which drop reminders.
+A member can pass every probe yet miss changes, if its TCP port is blocked or its disk fails. If it
+does not acknowledge a reminder, it is suspected. The suspicion reaches it through gossip, and
+refuting it also triggers catch-up. This works even with older releases, which drop reminders.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ SUSPECT_AFTER = 3
 """Number of unanswered datagrams after which the member is suspected."""
 
 SENT_MAX = 7
-"""Number of datagrams of one reminder. By then a member that does not answer has stood still long
-enough to notice that itself."""
+"""Maximum transmissions per reminder. A member that is paused for all of them detects the pause
+itself."""
 
 STEP_MIN_S = 0.1
-"""Least time between two datagrams of a reminder, in seconds."""
+"""Minimum retransmission interval."""
 
 
 def step_s(settings: GossipSettings) -> float:
-    """Return the seconds between two datagrams of a reminder."""
+    """Return the retransmission interval for reminders."""
     return max(settings.probe_timeout / SUSPECT_AFTER, STEP_MIN_S)
 
 
 @attrs.define
 class Waiting:
-    """A reminder that is not answered yet."""
+    """An unacknowledged `Reminder`."""
 
     name: str
     suspect_after: int
@@ -52,7 +51,7 @@ class Waiting:
 
 @attrs.define(eq=False)
 class Reminders:
-    """The reminders that this node sends."""
+    """Sends and retransmits missed-change notifications."""
 
     _local: MachineState
     _table: MemberTable
@@ -61,10 +60,10 @@ class Reminders:
     _waiting: dict[int, Waiting] = attrs.field(factory=dict)
 
     def remind(self, name: str, number: int, *, is_deaf: bool = False) -> None:
-        """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
+        """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
-        Nobody waits again for a suspect that has ignored a whole reminder. It has to refute first.
-        If `is_deaf`, the member is known to drop reminders, and is suspected at once.
+        Completes immediately if the member ignored an earlier reminder and has not refuted since.
+        If `is_deaf`, the member does not support reminders, and is suspected immediately.
         """
         entry = self._table.get(name)
         if entry is not None and entry.ignored == entry.member.order:
@@ -75,14 +74,14 @@ class Reminders:
         self._repeat(number)
 
     def complain(self, name: str) -> None:
-        """Tell a member that this node cannot reach its TCP port. Nothing waits for the answer."""
+        """Notify a member that its TCP port is unreachable, without waiting for an ack."""
         entry = self._table.get(name)
         if entry is not None and entry.member.is_running:
             message = Reminder(self._local.origin, 0, is_unreachable=True)
             self._disseminator.send(entry.member.address, message)
 
     def _repeat(self, number: int) -> None:
-        """Send a reminder once more, unless it is over."""
+        """Retransmit a reminder, suspecting the member or giving up as attempts run out."""
         waiting = self._waiting[number]
         entry = self._table.get(waiting.name)
         if entry is None or not entry.member.is_running or waiting.is_refuted_by(entry.member):
@@ -110,7 +109,7 @@ class Reminders:
         return True
 
     def _send(self, entry: Entry, number: int) -> None:
-        # It carries no updates, because they would be lost on an older release.
+        # Piggyback no updates: older releases drop the whole datagram.
         self._disseminator.send(entry.member.address, Reminder(self._local.origin, number))
 
     def _end(self, number: int) -> None:

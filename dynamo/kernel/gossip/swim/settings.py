@@ -1,15 +1,11 @@
-"""The timings of the membership protocol, and three ready-made sets of them.
+"""Gossip timings, with the profiles `lan`, `wan` and `local`. Below, n is the live member count.
 
-Use `lan` for machines in one building, `wan` for clusters across regions, and `local` for
-processes on one machine and for tests. In the formulas, n is the number of members believed to be
-up.
+The time from a crash until all members consider the node dead is the sum of:
 
-The time from a crash until all members hold the node dead is the sum of four parts:
-
-- the wait for the first probe of the crashed node, which is `probe_interval` on average;
-- `probe_deadline`, or a little more than `probe_timeout` if the node's port refuses connections;
-- the shortest suspicion, or `refused_share` of it if the port refuses connections;
-- a few times `gossip_interval` until the news has spread.
+- the wait for the first probe, `probe_interval` on average;
+- `probe_deadline`, or slightly more than `probe_timeout` if connections are refused;
+- the minimum suspicion timeout, or `refused_share` of it if connections are refused;
+- a few `gossip_interval`s for dissemination.
 """
 
 from __future__ import annotations
@@ -22,112 +18,93 @@ class GossipSettings:
     """All timings of the protocol. Times are in seconds unless the name says otherwise."""
 
     probe_interval: float = 1.0
-    """Time between two probes by one member, multiplied by (health score + 1). Each probe of a
-    healthy member takes 2 packets, a ping and an ack. Half the interval doubles the traffic and
-    halves the time until a crash is noticed."""
+    """Interval between a member's probes, multiplied by (health score + 1). Halving it doubles the
+    traffic (2 packets per probe) and halves the detection time."""
 
     probe_timeout: float = 0.3
-    """Time until a ping counts as unanswered, multiplied by (health score + 1). Then helpers and
-    TCP are tried. It should exceed the round trip plus the usual pauses of a process."""
+    """Ping timeout before indirect and TCP probes start, multiplied by (health score + 1). Should
+    exceed the round-trip time plus typical process pauses."""
 
     probe_deadline: float = 0.7
-    """Time from the ping to the suspicion, multiplied by (health score + 1). The helpers get what
-    is left of it after `probe_timeout`. It is at most `probe_interval`, so that probes do not pile
-    up."""
+    """Time from ping to suspicion, multiplied by (health score + 1). At most `probe_interval`, so
+    that probes do not pile up."""
 
     nack_share: float = 0.8
-    """Share of the helpers' time after which a helper reports that it has no answer. It is below 1
-    so that the nack arrives before the deadline. A missing nack would count against the prober's
-    own health."""
+    """Fraction of the indirect probe timeout after which a relay sends a nack. Must be below 1,
+    since a late nack counts against the prober's health."""
 
     indirect_probes: int = 3
-    """Number of helpers that are asked if a ping is not answered. More helpers tolerate more
-    packet loss, and each costs a packet."""
+    """Number of relays per indirect probe. More tolerate more packet loss, at a packet each."""
 
     stream_probe: bool = True
-    """True if peer HTTP is tried together with the helpers. If not, a member whose UDP port is
-    blocked is held dead."""
+    """Also probe over peer HTTP. If False, a member with a blocked UDP port is declared dead."""
 
     suspicion_multiplier: float = 1.6
-    """The shortest suspicion lasts this * max(1, log10 n) * `probe_interval`. In that time the
-    suspect has to hear of the suspicion and refute it. A lower value finds crashes sooner, but
-    also takes shorter pauses for crashes."""
+    """The minimum suspicion timeout is this * max(1, log10 n) * `probe_interval`. Lower values
+    detect crashes sooner, but mistake shorter pauses for crashes."""
 
     suspicion_max_multiplier: float = 6.0
-    """Length of the longest suspicion in units of the shortest. A suspicion lasts that long if no
-    other member confirms it."""
+    """The timeout of an unconfirmed suspicion, as a multiple of the minimum."""
 
     confirmations: int = 3
-    """Number of members besides the first accuser that must share a suspicion to make it as short
-    as possible. More protect better against a few members that are unhealthy themselves. In a
-    cluster of fewer than this + 2 members, every suspicion has the shortest length."""
+    """Independent confirmations that reduce the suspicion timeout to its minimum. More tolerate
+    more unhealthy accusers. Clusters smaller than this + 2 always use the minimum."""
 
     refused_share: float = 0.5
-    """Share of the shortest suspicion that is left if the suspect's port refuses a TCP connection.
-    Then the process is gone, although its host is up. 1 means no difference."""
+    """Factor applied to the minimum suspicion timeout if the suspect refuses TCP connections."""
 
     awareness_max: int = 8
-    """Number of health scores. The least healthy member probes this many times slower. 1 switches
-    the health score off."""
+    """Maximum factor by which an unhealthy member slows its probes. 1 disables the health score."""
 
     gossip_interval: float = 0.2
-    """Time between two gossip rounds while there are updates to spread. The first round after a
-    new update starts at once. Without updates there are no rounds."""
+    """Minimum interval between gossip rounds, which run only while updates are queued."""
 
     gossip_fanout: int = 3
-    """Number of members that get the updates in one round. An update reaches all members in about
-    log n / log fanout rounds."""
+    """Recipients per gossip round. An update spreads in about log n / log fanout rounds."""
 
     gossip_to_dead: float = 30.0
-    """Time for which a dead member still gets the updates, so that it can refute at once if it is
-    up."""
+    """How long a member declared dead still receives gossip, so that it can refute."""
 
     retransmit_multiplier: int = 4
     """Each member sends an update this * ceil(log10(n + 1)) times."""
 
     exchange_interval: float = 30.0
-    """Time between two full exchanges with a random member. Above 32 members it is multiplied by
-    ceil(log2 n - 5) + 1. Full exchanges repair what gossip missed."""
+    """Interval between full state exchanges with a random member, which repair missed updates.
+    Above 32 members it is multiplied by ceil(log2 n - 5) + 1."""
 
     reconnect_interval: float = 10.0
-    """Time between two attempts to reach a lost member or a silent seed. A lost member is dead or
-    was stopped. Each of them is tried in turn, and the attempts never end. After a network
-    partition, the two sides find each other within about this time."""
+    """Interval between attempts to reach dead or stopped members and unresponsive seeds, round
+    robin and indefinitely. A healed network partition is detected in about this time."""
 
     seed_interval: float = 1.0
-    """Time between the first attempts to join while no seed has answered. It grows to 4 times
-    this."""
+    """Initial retry delay while no seed has responded. Backs off to 4 times this value."""
 
     name_patience: float = 60.0
-    """Time for which a new node waits for another holder of its name to be found dead. Then it
-    stops."""
+    """How long a new node waits for a member with the same name to be declared dead."""
 
     remember_patience: float = 10.0
-    """Time for which a member known from disk may remain unmentioned after a start. Then it is
-    suspected."""
+    """Time after startup until a persisted member that no peer has reported is suspected."""
 
     leave_linger: float = 1.0
-    """Time for which a leaving member still announces its leave and answers pings."""
+    """How long a stopping member keeps announcing its shutdown and answering pings."""
 
     tombstone_seconds: float = 86400.0
-    """Time for which a member that left is remembered, so that old news about it can be
-    recognised. It should exceed the time for which any member is away and comes back with old
-    records."""
+    """Retention of a departed member's record, so that stale gossip cannot resurrect it. Should
+    exceed the longest downtime of any member."""
 
     tombstone_max: int = 1024
-    """Number of left members that are remembered at most. The same limit holds for dead members."""
+    """Maximum number of records retained for left members, and separately for dead ones."""
 
     stall_min: float = 0.15
-    """If a wake-up comes later than this, the process itself did not run. Then all deadlines are
-    put off by the delay, so that no peer is accused for answers that could not be read."""
+    """Timer lateness that indicates a local pause. All deadlines are then postponed, so that no
+    peer is suspected because of unread acks."""
 
     persist_delay: float = 1.0
-    """Changes of the member list within this time are stored together."""
+    """Delay for batching writes of the member list."""
 
     lifeguard: bool = True
-    """False switches to plain SWIM, for comparison. Then there are no health scores, nacks,
-    confirmations, extra probes of suspects, probes over TCP or postponed deadlines, and a suspect
-    is not told first."""
+    """False selects plain SWIM, for comparison: no health score, nacks, confirmations, extra
+    probes, TCP probes, pause compensation or buddy system."""
 
     def __attrs_post_init__(self) -> None:
         for wrong, why in (
@@ -189,4 +166,4 @@ LOCAL = GossipSettings(
 member."""
 
 PROFILES = {"lan": LAN, "wan": WAN, "local": LOCAL}
-"""The profiles by the name used in `gossip.profile` of the configuration."""
+"""The valid values of the `gossip.profile` setting."""

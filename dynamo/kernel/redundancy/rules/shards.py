@@ -36,7 +36,7 @@ class Scheme:
 
 @attrs.frozen
 class Location:
-    """The holdings of one file on the members that have answered."""
+    """The replicas and fragments of one file, as reported by the members that responded."""
 
     file: FileRef
     holdings: Mapping[str, Holding]
@@ -70,9 +70,10 @@ class Location:
         return "lost" if self.is_complete and not is_uncertain else "unavailable"
 
     def spreads(self) -> list[tuple[ShardSet, ...]]:
-        """Return the sources of each chunk, one set for each k. Equal results appear once.
+        """Return the distinct combinations of shards from which the file's chunks can be read.
 
-        Damage counts per stripe: three damaged replicas may still yield the whole file.
+        Each has one `ShardSet` per k. Damage is assessed per stripe, so three damaged replicas may
+        still yield the whole file.
         """
         by_k: dict[int, list[tuple[str, Shard, frozenset[int]]]] = {}
         for name, holding in sorted(self.holdings.items()):
@@ -92,7 +93,7 @@ def _spare_of(shards: ShardSet, usable: Container[str]) -> int:
     held = [(index, host_of(name)) for index, name in shards.holders if name in usable]
     if shards.needed == 1:
         return len({host for _, host in held}) - 1
-    # While fragments move, a host may have several. Count each index once, on a host with few.
+    # During rebalancing a host may have several fragments. Count each on its least loaded host.
     hosts: dict[int, list[str]] = {}
     for index, host in held:
         hosts.setdefault(index, []).append(host)
@@ -105,7 +106,7 @@ def _spare_of(shards: ShardSet, usable: Container[str]) -> int:
 
 
 def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
-    """Yield the chunks whose sources may be fewer than those of the chunk before them."""
+    """Yield the chunk indexes at which the set of intact shards may change."""
     starts = {0}
     for shard in shards:
         starts.add((shard.data_chunks - 1) // shard.k * shard.k)
@@ -114,7 +115,8 @@ def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
 
 
 def _sources(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> ShardSet:
-    """Return the shards of one k that are intact in the stripe of a chunk."""
+    """Return the shards that are intact in the stripe containing `chunk`. All must have the same
+    k."""
     k, count = shards[0][1].k, shards[0][1].data_chunks
     stripe = min(chunk, count - 1) // k
     needed = min(count - stripe * k, k)  # The last stripe may be short.

@@ -1,8 +1,8 @@
-"""The state of each partition, from the reports of the members, and the guard against loss.
+"""Computes partition health from member reports, and checks whether a removal could lose data.
 
-Each kind of data in a partition gets two bounds for the host failures that it survives. The lower
-bound counts only verified shards, and the upper bound all that are not known to be missing.
-"Healthy" and the guard rely on the lower bound, "degraded" and "unavailable" on the upper one.
+The number of tolerable host failures has two bounds. The lower counts only verified shards; the
+upper counts all that are not known to be missing. "Healthy" and the data-loss check use the lower
+bound, "degraded" and "unavailable" the upper.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from dynamo.text.phrases import spoken_names
 
 State = Literal["healthy", "unknown", "degraded", "unavailable"]
 STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
-"""From the best to the worst."""
+"""Ordered from best to worst."""
 
 
 class Grade(NamedTuple):
-    """The redundancy of some data."""
+    """The health and failure tolerance of a partition, bucket or cluster."""
 
     state: State
     spare: int
-    """The host failures that it is verified to survive. Negative if it may be unreadable."""
+    """Verified number of tolerable host failures. Negative if the data may be unreadable."""
 
 
 def worst(grades: Iterable[Grade]) -> Grade:
-    """Return the grade of several kinds of data together."""
+    """Combine grades into the worst state and the lowest failure tolerance."""
     states, spares = zip(*grades, strict=True)
     return Grade(max(states, key=STATES.index), min(spares))
 
@@ -57,13 +57,13 @@ def count_outages(ring: Ring, down: frozenset[str], read_quorum: int) -> tuple[i
 
 
 def _flatten(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
-    """Return each member, replication factor and partition."""
+    """Flatten nested mappings into (member, replication factor, partition) tuples."""
     return {(n, copies, at) for n in gaps for copies, some in gaps[n].items() for at in some}
 
 
 @attrs.frozen(slots=False, kw_only=True)
 class Survey:
-    """The reports of all members at one moment."""
+    """A snapshot of cluster redundancy, computed from all members' reports."""
 
     ring: Ring
     copy_counts: Collection[int]
@@ -74,17 +74,17 @@ class Survey:
     bucket_names: Mapping[bytes, str] = {}
     down: frozenset[str] = frozenset()
     silent: frozenset[str] = frozenset()
-    """The members that seem to be up, and have not answered."""
+    """Members that appear to be up but did not respond."""
 
     older: Mapping[str, bool] = {}
-    """The running members whose release cannot report. True if one is not refilling its disk."""
+    """Running members too old to send reports, mapped to False while recovering a disk."""
 
     read_quorum: int = 1
-    """The owners that must be up for a read with the default options."""
+    """The number of owners that must be up for a read with the default options."""
 
     @cached_property
     def partitions(self) -> list[Grade]:
-        """The grade of each partition."""
+        """The health of each partition, by partition number."""
         if not self.ring.members:
             return [Grade("unknown", -1)] * self.ring.partitions
         if self._is_uniform:
@@ -102,17 +102,17 @@ class Survey:
 
     @cached_property
     def grade(self) -> Grade:
-        """The grade of the whole cluster."""
+        """The worst health of any partition."""
         return worst(set(self.partitions))
 
     @cached_property
     def findings(self) -> list[tuple[PlacementFinding, Grade]]:
-        """The data that is not stored as planned."""
+        """Damaged or misplaced data, with its health."""
         return list(self._grade_findings(frozenset()))
 
     @cached_property
     def coded_buckets(self) -> dict[bytes, Grade]:
-        """The grade of the erasure-coded files in each bucket."""
+        """The health of each bucket's erasure-coded files."""
         sampled = range(1 if self._is_uniform else self.ring.partitions)
         planned = {s: worst(self._grade_fragments(s, at) for at in sampled) for s in self._schemes}
         grades = {bucket_id: planned[scheme] for bucket_id, scheme in self.schemes.items()}
@@ -123,7 +123,7 @@ class Survey:
 
     @cached_property
     def unverified(self) -> dict[str, str]:
-        """The running members that cannot vouch for their disks, each with a predicate."""
+        """Running members whose data is unverified, each with the reason."""
         found = dict.fromkeys(sorted(self.silent), "did not answer in time")
         for name, report in sorted(self.reports.items()):
             if report.unverified or report.ring != self.ring.version:
@@ -141,16 +141,16 @@ class Survey:
         ]
 
     def describe_loss(self, members: Iterable[str], *, is_strict: bool = False) -> str:
-        """Return what may be lost if these members are given up, or "" if nothing is.
+        """Describe the data that removing these members may lose, or return "" if none.
 
-        Two owners may be the only ones that acknowledged a write. With `is_strict` that counts as a
-        possible loss. Otherwise it counts only if the remaining owners may have missed writes.
+        A write may have been acknowledged by only two owners. With `is_strict`, losing two counts
+        as a possible loss; otherwise only if the remaining owners may have missed writes.
         """
         gone = frozenset(members)
         losses = self._replica_loss(gone, is_strict), self._shard_loss(gone)
         return " ".join(filter(None, losses))
 
-    # Grades.
+    # Partition health.
 
     @cached_property
     def _schemes(self) -> list[Scheme]:
@@ -158,7 +158,7 @@ class Survey:
 
     @cached_property
     def _is_uniform(self) -> bool:
-        """True if no member has anything to report, so that one partition stands for all."""
+        """True if no member reports an anomaly, so all partitions have the same health."""
         reports = self.reports.values()
         has_gaps = any(r.is_failing or r.incomplete or r.hints or r.findings for r in reports)
         has_gaps = has_gaps or bool(self._behind or self._uncompared)
@@ -204,7 +204,7 @@ class Survey:
         }
 
     def _may_lag(self, left: Iterable[str], missing: set[str]) -> bool:
-        """Return True if each owner that is `left` may lack a write of a `missing` one."""
+        """Return True if every remaining owner may lack a write that a `missing` owner has."""
         return all(n in self.reports and missing.intersection(self.reports[n].awaits) for n in left)
 
     def _grade_planned(self, at: int) -> Iterator[Grade]:
@@ -227,7 +227,7 @@ class Survey:
             len(up) < len(owners) and not filled
         ):
             return Grade("unavailable", lower)
-        if len(whole) < len(owners):  # Owners that lack different keys still have all together.
+        if len(whole) < len(owners):  # Together, the stale owners still have every key.
             return Grade("degraded", lower)
         return Grade("healthy" if whole == compared else "unknown", lower)
 
@@ -237,10 +237,10 @@ class Survey:
         return _grade(lower, len(up) - scheme.k, scheme.width - scheme.k)
 
     def _confirmed_holders(self, scheme: Scheme, at: int) -> set[str]:
-        """Return the planned holders that the running owners of a partition have inspected."""
+        """Return the assigned fragment holders that all running owners have inspected."""
         owners = {name for name in self.ring.owners(at, scheme.copies) if name in self.reports}
         if not owners - self._filling(owners, scheme.copies, at):
-            return set()  # Nobody knows all files.
+            return set()  # No owner has a complete list of files.
         return set(scheme.holders(at)).intersection(*(self._vouched[name] for name in owners))
 
     def _grade_findings(self, gone: frozenset[str]) -> Iterator[tuple[PlacementFinding, Grade]]:
@@ -255,7 +255,7 @@ class Survey:
                     else:
                         yield finding, _grade(lower, upper, finding.target)
 
-    # The guard.
+    # Data-loss check.
 
     def _replica_loss(self, gone: frozenset[str], is_strict: bool) -> str:
         ring, lacking = self.ring, set[str]()

@@ -1,1 +1,1 @@
-"""The data directory: checks that its parts are there, belong together, and belong to this node."""
+"""Startup checks that the data directory is complete, consistent and owned by this node."""

@@ -1,8 +1,7 @@
-"""Checks that a node may use the data directory that it finds.
+"""Verifies that a data directory belongs to this node, and detects copied directories.
 
-The directory holds the node's identity: the actor in its dots, and its promises about the next
-layout. Two processes with the same identity would give out the same dots, and data would be lost.
-So a copy of a directory must not be used as if it were the original.
+The directory holds the node's vector clock actor and its Paxos promises. Two processes with the
+same actor would issue the same dots and lose data, so a copy must not act as the original.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ log = make_logger()
 
 
 class OutOfRing(DynamoError):
-    """The data directory belongs to a member that has left the ring, or was removed.
+    """The data directory belongs to a decommissioned or removed member.
 
-    The node is never built, so the error has the last `layout` and the `records` of the directory.
+    The node does not start, so the error carries the directory's last `layout` and its `records`.
     """
 
     code = "out_of_ring"
@@ -56,10 +55,8 @@ def check_directory(
 
 
 def check_owner(config: Settings, owner: str, cluster: str) -> None:
-    """Raise `DynamoError` unless the node and the cluster in a store are the configured ones.
-
-    Both are empty if they are not known.
-    """
+    """Raise `DynamoError` if the stored node or cluster name, when set, is not the configured
+    one."""
     where, name = config.node.data_dir, config.node.name
     if owner not in ("", name):
         raise DynamoError(
@@ -79,11 +76,10 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
 
 
 def notice_copy(engine: Engine, where: str | os.PathLike[str], rng: Random) -> bool:
-    """Return True if the database is in another file than when it was last opened.
+    """Return True, and start a new actor epoch, if the database's inode has changed.
 
-    It may then be a copy, and the original may still be in use. So this function also starts a new
-    actor epoch, which makes the node's future dots different from those of the original. If the
-    directory was only moved, this costs little.
+    The file may be a copy whose original is still in use; the new epoch keeps their dots distinct.
+    If the directory was merely moved, the cost is small.
     """
     try:
         found = os.stat(os.path.join(where, "store", "data.mdb"))

@@ -1,8 +1,7 @@
-"""Opens a node's data directory, after a look at whether its parts are there and belong together.
+"""Opens a data directory after verifying that its store and chunks exist and belong together.
 
-Nothing is changed before all reasons for a refusal are ruled out. The node refuses if a part is
-absent or foreign, because its disk may only be unmounted, and a person has to decide. It goes on by
-itself if a part is there and damaged.
+All checks precede any change. A missing or foreign part prevents startup, because a disk may merely
+be unmounted and the operator must decide. A corrupt part is repaired automatically.
 """
 
 from __future__ import annotations
@@ -39,20 +38,20 @@ from dynamo.kernel.storage.state.store_format import check_format, format_in
 from dynamo.log import make_logger
 
 STORE, RUN = b"store", b"run"
-"""The rows of `meta` with the two random texts of the label
-(`dynamo.kernel.storage.disk.label`)."""
+"""`meta` keys of the random store id and run id, which `dynamo.kernel.storage.disk.label` also
+writes beside the chunks."""
 
 CONSENT = "accept_loss"
-"""The file by which an operator lets the node start once without a part of its data directory."""
+"""Marker file with which an operator allows one start despite a missing store or missing chunks."""
 
 SUSPECT = "suspect"
-"""The file in `store` that makes the next start read the whole store."""
+"""Marker file in `store` that triggers a full integrity check at the next start."""
 
 log = make_logger()
 
 
 def note_suspicion(where: Path) -> None:
-    """Make the next start read the whole store in a data directory. Any thread may call this."""
+    """Request a full integrity check of the store at the next start. Thread-safe."""
     for _ in range(2):
         with suppress(OSError):
             (where / "store" / SUSPECT).touch(0o600)
@@ -67,11 +66,11 @@ def open_directory(
     *,
     is_missed: bool = False,
 ) -> LocalDisk:
-    """Return the disk of a node. Raises `DynamoError` or `OSError` if the node must not start.
+    """Open the node's storage. Raise `DynamoError` or `OSError` if the node must not start.
 
-    `on_damage` is called in any thread, with the reason, if the store turns out damaged later. The
-    next start repairs it. `is_missed` is True if the directory is known to have had the only copies
-    of files.
+    If corruption is found later, `on_damage(reason)` is called from any thread, and the next start
+    repairs the store. `is_missed` means that the directory is known to have held the only replicas
+    of some files.
     """
     opening = _Opening(config, Random(os.urandom(32)), is_missed)
     opening.prepare()
@@ -91,7 +90,7 @@ def open_directory(
 
 @attrs.define
 class _Opening:
-    """One start of a node."""
+    """The checks and repairs of a data directory during one startup."""
 
     config: Settings
     rng: Random
@@ -100,7 +99,7 @@ class _Opening:
     found: Inspection = attrs.field(factory=Inspection)
 
     is_same_state: bool = False
-    """True if the store is the one that has last used the chunks, in the same state."""
+    """True if the store last used these chunks, and has not been rolled back since."""
 
     @property
     def store(self) -> Path:
@@ -111,7 +110,8 @@ class _Opening:
         return self.config.node.data_dir / "chunks"
 
     def prepare(self, damage: str = "") -> None:
-        """Check the directory, and rebuild its store if that is damaged, or has this `damage`."""
+        """Check the directory. Rebuild the store if it is corrupt, or if `damage` gives a
+        reason."""
         make_private_folder(str(self.config.node.data_dir))
         self.label = read_label(self.config.node.data_dir)
         if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
@@ -131,7 +131,7 @@ class _Opening:
             suspect.unlink(missing_ok=True)
 
     def begin_run(self, disk: LocalDisk) -> None:
-        """Mark the store and the chunks as used by this start."""
+        """Write a new run id to both the store and the chunk directory's label."""
         name, label, engine, chunks = self.config.node.name, self.label, disk.engine, disk.chunks
         store = self.found.fact(STORE).decode() or (label.store if label else self._random_text())
         run = self._random_text()
@@ -194,7 +194,7 @@ class _Opening:
         check_owner(self.config, owner, found.fact(CLUSTER).decode())
         if not (found.damage or found.meta) and self._has_chunks():
             self._check_store_is_new()
-        # A folder that is there and empty is how an unmounted disk looks.
+        # An empty directory may be the mount point of an unmounted disk.
         is_unmounted = os.path.lexists(self.chunks) and not has_entries(self.chunks)
         is_missed = found.chunks and label is None and not self._has_chunks()
         if (is_unmounted and store) or (is_missed and (self.chunks.exists() or self._is_alone())):
@@ -259,9 +259,9 @@ class _Opening:
         (log.error if is_loss else log.warn)("{told}", told=told)
 
     def _is_alone(self) -> bool:
-        """Return True unless the data directory or the configuration know of other hosts.
+        """Return True if neither the data directory nor the configuration mentions another host.
 
-        The other processes of this host have no copies of its files.
+        Other processes on this host do not count, since they hold no replicas of these files.
         """
         config, own = self.config, [self.config.node.host]
         if layout := self.found.fact(LAYOUT_ROW):
@@ -272,7 +272,7 @@ class _Opening:
         return not seeds
 
     def _members(self) -> set[str]:
-        """Return the names of the other members that the directory remembers."""
+        """Return the names of the other members in the persisted member list."""
         try:
             members = REMEMBERED.decode(read_members(self.config.node.data_dir))
         except Corrupt:

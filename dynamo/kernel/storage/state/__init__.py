@@ -1,1 +1,1 @@
-"""A node's stored state: its identity, the members it knows, and the ring's layout."""
+"""A node's persistent state: identity, known members, ring layout and format versions."""

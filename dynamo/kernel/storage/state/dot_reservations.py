@@ -1,12 +1,8 @@
-"""Reserved dots: this node's dots for writes that another node stores first.
+"""Reserves dots (actor and counter) for writes coordinated by nodes that do not own the key.
 
-A coordinator that keeps no copy of a key asks an owner for a dot. The rules are in
-`dynamo.kernel.model.reservations`. A reservation changes no record and does not wait for the disk,
-so the answer is quick.
-
-Reserved dots are only in memory. So before its first reservation a process stores a marker. If it
-crashes, the next process finds the marker and starts a new actor epoch. It can then use none of the
-lost dots again.
+The rules are in `dynamo.kernel.model.reservations`. Reservations are held only in memory, so they
+need no disk write. A process persists a marker before its first reservation. After a crash, the
+marker makes the next process start a new actor epoch, so that no lost dot is reused.
 """
 
 from __future__ import annotations
@@ -30,7 +26,7 @@ log = make_logger()
 
 
 class Disowned(NotReady):
-    """A context or record names dots of this node that it never gave out."""
+    """A causal context or record contains a dot of this node that the node never issued."""
 
 
 @attrs.define(eq=False)
@@ -67,7 +63,7 @@ class DotReserver:
         return self.records.submit(job, frees_space=True).addCallback(self._mark)
 
     def keep_marker(self) -> bool:
-        """Return True if the marker is on disk. It then stays, also at a stop."""
+        """If the reservation marker is on disk, retain it even at shutdown, and return True."""
         self._keeps_marker = self._marked
         return self._marked
 
@@ -80,14 +76,13 @@ class DotReserver:
         more: Record | None = None,
         latest: bool = False,
     ) -> ReserveReply:
-        """Reserve a dot for a write. An empty `write` id stands for a delete that needs no dot.
+        """Reserve a dot for a write. An empty `write` id means a delete, which needs no dot.
 
-        `context` is what the client has read, or None to replace everything stored here. `more` is
-        the other owners' record, if this node has lost its own. Call this only after `ready` has
-        fired.
+        `context` is the client's causal context, or None to supersede all local versions. `more` is
+        the other owners' record, if this node has lost its own. Call only after `ready` has fired.
 
-        Raises `NoSuchBucket`, `Corrupt` or `Overloaded`. Raises `Disowned` if this node needs a new
-        actor epoch. The caller then waits for `renew` and tries again.
+        Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `Disowned`, the caller must await
+        `renew` and retry.
         """
         bucket_id, _ = record_id
         self.records.buckets.refuse_deleted(bucket_id)
@@ -100,20 +95,20 @@ class DotReserver:
         stamp = max([stamp, *(version.stamp for version in known.versions)])
         rest, made = known.without(seen, latest=latest), known.version_of(write)
         if made is not None or rest.versions:
-            # Versions are published with their content.
+            # Reread with bodies, since the reply will contain versions.
             known = self.records.read_replaced(*record_id)[0].merge(more or EMPTY, latest=latest)
             if made is not None and write:
-                # This request is late or repeated, so it must replace nothing more.
+                # A late or duplicate request must not supersede anything further.
                 return ReserveReply(made.actor, made.counter, stamp, known)
             rest = known.without(seen, latest=latest)
         if write in known.replaced:
-            # `rest` has the newest ones only, so this one may be missing there.
+            # `rest` lists only the most recently superseded writes, and may omit this one.
             return ReserveReply("", 0, stamp, Record(replaced={write: known.replaced[write]}))
         if not write and not is_lost:
             return ReserveReply("", 0, stamp, rest)
         dot = self._reserve_dot(record_id, write, held, context, min_counter)
         if not write:
-            # Owners replace a lost record only by one with a history.
+            # Owners replace a lost record only with one that has causal history.
             return ReserveReply("", 0, stamp, rest.merge(Record(dict([dot]))))
         return ReserveReply(*dot, stamp, rest)
 
@@ -141,7 +136,7 @@ class DotReserver:
         return dot
 
     def _require_given(self, actor: str, min_counter: int, context: Context) -> None:
-        """Raise `Disowned` if a context names a dot that this node never gave out."""
+        """Raise `Disowned` if a context contains a dot that this node never issued."""
         view = self.records.engine.view()
         last = max(min_counter, actor_epochs.highest_counter(view, actor, context))
         if last > max(actor_epochs.given_counter(view), self._last):
@@ -150,7 +145,7 @@ class DotReserver:
             )
 
     def settle(self, record_id: RecordId, held: Record) -> None:
-        """Forget the reservations of a key that its stored record `held` already contains."""
+        """Release a key's reservations that its stored record `held` already contains."""
         if self.reservations:
             self.reservations.close_known(record_id, held)
 
@@ -164,7 +159,7 @@ class DotReserver:
         )
 
     def _gives(self, counter: int) -> None:
-        """Remember that a dot with this counter was given out."""
+        """Record `counter` in the high-water mark of issued dots."""
         self._last = max(self._last, counter)
         if counter > actor_epochs.given_counter(self.records.engine.view()):
             noted = self.records.submit(

@@ -1,6 +1,6 @@
-"""The damage that a node has not been able to repair, which it remembers across a restart.
+"""Persists the list of unrepaired corruption across restarts.
 
-Absent chunks need no entry, because each start compares the chunk files with the references.
+Missing chunks are not listed, because every start compares the chunk files with the references.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 
 DAMAGE = b"damage"
-"""The row in `meta`. Earlier releases ignore it."""
+"""The key in `meta`. Earlier releases ignore it."""
 
 STORED_MAX = 256
-"""The records, and the chunks, that are stored. The scrub finds the others again."""
+"""Maximum number of records, and of chunks, to persist. The scrub rediscovers the rest."""
 
 ChunkFault = Literal["corrupt", "error"]
-"""After an `error`, such as a denied permission, the chunk may be intact."""
+""""error" is an I/O failure such as a denied permission; the chunk itself may be intact."""
 
 
 class KnownDamage(msgspec.Struct, frozen=True, array_like=True):
@@ -34,7 +34,7 @@ class KnownDamage(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def sample(cls, records: Iterable[RecordId], chunks: Mapping[bytes, ChunkFault]) -> KnownDamage:
-        """Return as much of some damage as is stored."""
+        """Select up to `STORED_MAX` records and chunks to persist."""
         return cls(
             tuple(nsmallest(STORED_MAX, records)), tuple(nsmallest(STORED_MAX, chunks.items()))
         )

@@ -1,9 +1,8 @@
-"""The ring's layout as this node knows it, and the node's votes on the next layout, both on disk.
+"""Persists the ring layout and this node's Paxos votes on the next one.
 
-Layouts are decided by Paxos (`dynamo.kernel.ring.layout.paxos`). An acceptor may only answer what
-is already on its disk. So each vote is one job of the group commit that reads, decides and writes.
-
-All of this also works on a full disk. Otherwise no node could join to make room.
+An acceptor (`dynamo.kernel.ring.layout.paxos`) may reply only with durable state, so each vote
+reads, decides and writes in one group commit job. These writes work on a full disk; otherwise no
+node could join to add capacity.
 """
 
 from __future__ import annotations
@@ -27,15 +26,15 @@ from dynamo.kernel.storage.state.store_format import BARRIER, SIZED_MEMBERS, rai
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"
 FORGOT_ROW = b"forgot"
-"""The row of `meta` with `LayoutStore.forgot_until`."""
+"""The `meta` key for `LayoutStore.forgot_until`."""
 
 OUT_ROW = b"out"
-"""The row of `meta` that exists if this node was in the ring and no longer is."""
+"""A `meta` key that exists once this node has left the ring."""
 
 
 @attrs.define
 class LayoutStore:
-    """The present layout and the state of this node as a Paxos acceptor."""
+    """The current layout and this node's Paxos acceptor state."""
 
     engine: Engine
     committer: GroupCommitter
@@ -45,15 +44,15 @@ class LayoutStore:
     """The latest decided layout that this node has stored."""
 
     out: bool = False
-    """True if this node has left the ring for good or was removed. Its data directory may contain
-    data that was deleted since, so it must not be used again."""
+    """True if this node was decommissioned or removed. Its data directory must not be reused,
+    because that could resurrect deleted data."""
 
     forgot_until: int = 0
-    """Up to this layout version the node may have voted and forgotten it. Its vote on such a
-    version counts only if all members vote."""
+    """The node may have lost its votes up to this layout version. For those versions, its vote
+    counts only if all members vote."""
 
     last_vote: AcceptorState = attrs.field(factory=AcceptorState)
-    """The vote that this node had stored when it started."""
+    """The acceptor state loaded at startup."""
 
     def load(self) -> None:
         """Load the layout from the data directory. Raises `Corrupt`."""
@@ -66,12 +65,10 @@ class LayoutStore:
     def adopt(
         self, layout: Layout, *, refill: bool = False, out: bool = False, forgot: bool = False
     ) -> Deferred[bool]:
-        """Store a decided layout. The Deferred fires with False if the node has this one or a later
-        one.
+        """Persist a decided layout. The result is False unless it is newer than the stored one.
 
-        `refill` says that the node now owns keys whose data it may not have. `out` says that it is
-        no longer a member. `forgot` says that it was a member before and has lost its votes with
-        its disk.
+        `refill`: the node now owns keys whose data it may lack. `out`: it is no longer a member.
+        `forgot`: it is an existing member that lost its votes with its disk.
         """
 
         @frees_space
@@ -114,7 +111,7 @@ class LayoutStore:
         return told
 
     def forget(self) -> Deferred[None]:
-        """Store that this node may have forgotten its vote on the next layout."""
+        """Record that this node may have lost its vote on the next layout."""
 
         @frees_space
         def job(txn: Transaction) -> int:
@@ -129,11 +126,10 @@ class LayoutStore:
     def vote(
         self, version: int, change: Callable[[AcceptorState], AcceptorState | None]
     ) -> Deferred[tuple[AcceptorState, bool, bool]]:
-        """Change this node's vote on a layout version with `change`, which returns None to refuse.
+        """Update the acceptor state for the next layout version; `change` returns None to reject.
 
-        Only the version after the present layout can be voted on. The Deferred fires with three
-        values: the vote that now holds, True if it was changed, and True if the node may have
-        forgotten an earlier one.
+        Votes on other versions are rejected. The result is (state, whether it changed, whether an
+        earlier vote may have been lost).
         """
 
         @frees_space
@@ -148,7 +144,7 @@ class LayoutStore:
 
 
 def note_forgot(txn: Transaction, version: int) -> None:
-    """Store that this node may have forgotten votes up to a layout version, inside a job."""
+    """Record in `txn` that this node may have lost its votes up to a layout version."""
     write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
 
 

@@ -1,7 +1,7 @@
-"""The state that a node keeps besides records: its identity, and the members it has met.
+"""A node's persistent identity and member list.
 
-It is small, so it is read once at the start and kept in memory. Changes are jobs of the group
-commit. They take effect in memory only when they are on disk.
+The state is loaded once at startup. Changes go through the group commit, and take effect in memory
+only once they are durable.
 """
 
 from __future__ import annotations
@@ -31,56 +31,55 @@ REMEMBERED_KEY = b"remembered"
 CLUSTER = b"cluster"
 
 FILE = b"file"
-"""The row of `meta` with the inode of the store's file when it was last opened."""
+"""The `meta` key for the database file's last known inode."""
 
 RELEASE = b"release"
-"""The row of `meta` with the release that made the data directory. The first ones wrote none."""
+"""The `meta` key for the release that created the data directory. Early releases omit it."""
 
 REFILL = b"refill"
-"""The row of `meta` that exists while this node recovers data from other nodes."""
+"""A `meta` key that exists while this node recovers data from other nodes."""
 
 log = make_logger()
 
 
 @attrs.define
 class NodeState:
-    """The identity of this node and the members it has met, as stored in its data directory."""
+    """This node's identity, known members and recovery status."""
 
     engine: Engine
     committer: GroupCommitter
 
     actor: str = ""
-    """The name by which this node signs its dots. It is empty in a new data directory, until the
-    other members have confirmed a name that was never used."""
+    """This node's id in vector clocks. Empty in a new data directory, until the other members have
+    confirmed an unused one."""
 
     cluster: str = ""
-    """The cluster's name and partitions, such as "demo/1024". Empty until the node has joined."""
+    """The cluster's name and partition count, such as "demo/1024". Empty until joined."""
 
     actors: dict[str, str] = attrs.field(factory=dict)
     """The last known actor of each member, by the member's name."""
 
     number: int = 0
-    """A random number that tells this data directory from others of the same node name. 0 means
-    that none was drawn yet."""
+    """A random id that distinguishes data directories with the same node name; 0 if unassigned."""
 
     incarnation: int = 0
     """The last SWIM incarnation that this node has claimed."""
 
     remembered: list[MemberRecord] = attrs.field(factory=list)
-    """The members that gossip knew when they were last stored."""
+    """The gossip member list, as last persisted."""
 
     is_older: bool = False
-    """True if a release without access keys made the data directory."""
+    """True if the data directory was created by a release without access keys."""
 
     refilling: bool = False
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
     whose data it never had."""
 
     refill_watchers: list[Callable[[], object]] = attrs.field(factory=list)
-    """Called when such a recovery begins, also if an earlier one has not ended."""
+    """Callbacks for each start of data recovery, even if an earlier recovery is still running."""
 
     refills_coming: int = 0
-    """The number of commits in progress that start such a recovery."""
+    """The number of pending commits that will start data recovery."""
 
     @property
     def has_all_data(self) -> bool:
@@ -127,9 +126,9 @@ class NodeState:
                 self.remembered = REMEMBERED.decode(known)
 
     def save_incarnation(self, number: int, incarnation: int) -> Deferred[None]:
-        """Store the directory's number and the SWIM incarnation that this node claims.
+        """Persist the directory id and the SWIM incarnation.
 
-        The others do not see the node before this is stored, so it also works on a full disk.
+        Works on a full disk, because the node cannot gossip until this succeeds.
         """
 
         @frees_space
@@ -143,7 +142,7 @@ class NodeState:
         return self.committer.submit(job, take)
 
     def save_remembered(self, members: Iterable[MemberRecord]) -> Deferred[None]:
-        """Store the members that gossip knows, for the next start."""
+        """Persist the gossip member list for the next start."""
         data = REMEMBERED.encode(list(members))
         return self.committer.submit(
             frees_space(lambda txn: self._write_fact(txn, REMEMBERED_KEY, data))
@@ -152,15 +151,14 @@ class NodeState:
     def save(
         self, actor: str, cluster: str, *, refill: bool = False, actor_epoch: int = 0
     ) -> Deferred[None]:
-        """Store the node's actor and cluster. They take effect when the Deferred fires.
+        """Persist the node's actor and cluster. They take effect when the Deferred fires.
 
-        With `refill` the node starts to recover data that other nodes may have. `actor_epoch` is
-        the number of its first actor epoch, or 0 for the usual one.
+        `refill` starts data recovery. `actor_epoch` is the initial epoch, or 0 for the default.
         """
 
         def job(txn: Transaction) -> None:
             self._write_fact(txn, ACTOR, actor.encode())
-            # Without a stored bound the node could not tell false claims about its dots.
+            # Initialize the high-water mark, which is needed to detect forged dots.
             actor_epochs.note_given(txn, 0)
             self._write_fact(txn, CLUSTER, cluster.encode())
             self._write_fact(txn, RELEASE, __version__.encode())
@@ -175,9 +173,7 @@ class NodeState:
         return self.committer.submit(job, take)
 
     def start_actor_epoch(self, actor_epoch: int, *, refill: bool) -> Deferred[None]:
-        """Start the actor epoch with the number `actor_epoch`, which must never have been used
-        (`dynamo.kernel.storage.records.actor_epochs`). With `refill` the node also starts to
-        recover lost data."""
+        """Start a previously unused actor epoch, and also data recovery if `refill`."""
 
         @frees_space
         def job(txn: Transaction) -> None:
@@ -191,13 +187,13 @@ class NodeState:
         return self.committer.submit(job)
 
     def begin_refill(self) -> None:
-        """Recover data from other nodes from now on. The caller stores that on disk."""
+        """Enter data recovery and notify watchers. The caller persists the flag."""
         self.refilling = True
         for watcher in self.refill_watchers:
             watcher()
 
     def end_refill(self) -> Deferred[None]:
-        """Store that all lost data is recovered, unless another recovery is about to start."""
+        """Record that data recovery is complete, unless another recovery is about to start."""
 
         if self.refills_coming:
             return succeed(None)
@@ -208,7 +204,7 @@ class NodeState:
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", REFILL)), take)
 
     def save_actors(self) -> Deferred[None]:
-        """Store each member's last known actor, so that a member without a disk can ask for it."""
+        """Persist each member's last known actor, which it requests after losing its disk."""
         data = ACTORS.encode(dict(sorted(self.actors.items())))
         return self.committer.submit(
             frees_space(lambda txn: self._write_fact(txn, ACTORS_KEY, data))

@@ -1,4 +1,4 @@
-"""The versions of the protocol (`dynamo.kernel.wire.protocol`) that a node keeps on disk."""
+"""Persists the minimum protocol version and peers' versions (`dynamo.kernel.wire.protocol`)."""
 
 from __future__ import annotations
 
@@ -18,34 +18,33 @@ from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
 from dynamo.log import make_logger
 
 OLDEST_ROW = b"oldest protocol"
-"""The row of `meta` that exists if the node has raised the oldest version that it speaks."""
+"""The `meta` key for the minimum protocol version, once it has been raised."""
 
 MEMBERS_ROW = b"protocols of members"
-"""The row of `meta` with the `KnownVersions`."""
+"""The `meta` key for `KnownVersions`."""
 
 STORE_FORMATS = {CONDITIONAL_WRITES: 4}
-"""The format that a store gets with each oldest version, so that older releases do not start on it.
-"""
+"""The store format set with each minimum protocol version, to lock out older releases."""
 
 log = make_logger()
 
 
 class MemberVersion(msgspec.Struct, frozen=True, array_like=True):
-    """The newest version that a member speaks, and the member's record that this is known from."""
+    """A member's highest protocol version, and the incarnation that reported it."""
 
     newest: int
-    """`UNKNOWN` if the member runs a release before 0.2.0, and has not said which one."""
+    """`UNKNOWN` for a release before 0.2.0 that has not reported its version."""
 
     identity: int
     incarnation: int
 
 
 class KnownVersions(msgspec.Struct, frozen=True, array_like=True):
-    """All that a node has learnt about the versions of other members."""
+    """What this node knows about other members' protocol versions."""
 
     members: dict[str, MemberVersion] = {}
     met: tuple[int, ...] = ()
-    """As in `NodeInfo`."""
+    """See `NodeInfo.met`."""
 
 
 KNOWN: Codec[KnownVersions] = Codec(KnownVersions)
@@ -53,22 +52,22 @@ KNOWN: Codec[KnownVersions] = Codec(KnownVersions)
 
 @attrs.define
 class ProtocolStore:
-    """Reads and writes the two rows. Both are also written on a full disk."""
+    """Loads and saves protocol versions. Writes succeed even on a full disk."""
 
     engine: Engine
     committer: GroupCommitter
 
     def load(self) -> tuple[int, KnownVersions]:
-        """Return the raised oldest version or 0, and the versions of the members.
+        """Return the minimum protocol version (0 if never raised) and the members' versions.
 
-        A corrupt row counts as missing, because the other members tell both again.
+        A corrupt row is treated as missing, since both can be relearned from other members.
         """
         members = self._read(MEMBERS_ROW)
         known = KNOWN.decode(members) if members else KnownVersions(met=self._met_here())
         return int.from_bytes(self._read(OLDEST_ROW)), known
 
     def save_oldest(self, version: int) -> Deferred[None]:
-        """Store the oldest version that this node speaks, unless a higher one is stored."""
+        """Persist the minimum protocol version, unless a higher one is already stored."""
 
         @frees_space
         def job(txn: Transaction) -> None:
@@ -80,14 +79,13 @@ class ProtocolStore:
         return self.committer.submit(job)
 
     def save_members(self, known: KnownVersions) -> Deferred[None]:
-        """Store the versions of the members, for the next start."""
         data = KNOWN.encode(known)
         return self.committer.submit(frees_space(lambda txn: write_fact(txn, MEMBERS_ROW, data)))
 
     def _met_here(self) -> tuple[int, ...]:
-        """Return the version of release 0.1.0 if that has used the store before this one."""
+        """Return the protocol version of release 0.1.0 if that release has used this store."""
         is_older = self._read(RELEASE) in (b"", b"0.1.0")
-        # The first release has never written this row.
+        # The first release never wrote the `FILE` row.
         return (RESERVED_DOTS,) if is_older and self._read(FILE) else ()
 
     def _read(self, row: bytes) -> bytes:

@@ -1,10 +1,8 @@
-"""The format of a store: a number that says which releases can read it.
+"""The on-disk format version, which determines the releases that can open a store.
 
-Table `meta` has one row whose key names the format, such as `format 3`. A release refuses a store
-with a higher number than it knows. So whoever stores something that earlier releases would misread
-calls `raise_format` in the same transaction. Until then those releases can still use the store.
-
-A number keeps its meaning for ever. A new format gets the next number, and a line in `FORMATS`.
+It is encoded in a `meta` key such as `format 3`, and a release rejects higher versions than it
+knows. Code that writes data which earlier releases would misread must call `raise_format` in the
+same transaction; until then, a downgrade remains possible. Numbers are never reused.
 """
 
 from __future__ import annotations
@@ -26,59 +24,58 @@ FORMATS = {
     7: "table `fragments`, and versions that are coded",
     8: "compressed chunks",
 }
-"""Every format that this release can read, with what it has added."""
+"""The formats that this release can read, and what each added."""
 
 USUAL = 3
-"""The format that every store has at least, once this release has used it."""
+"""The minimum format of any store that this release has opened."""
 
 SIZED_MEMBERS = 6
-"""The format of a store that has had a layout with disks."""
+"""Required once a layout with disk sizes has been stored."""
 
 CODED_FILES = 7
-"""The format of a store that has had a fragment or a coded version."""
+"""Required once a fragment or an erasure-coded version has been stored."""
 
 COMPRESSED_CHUNKS = 8
-"""Earlier releases would take such chunks for corrupt ones."""
+"""Earlier releases would treat compressed chunks as corrupt."""
 
 PREFIX = b"format"
-"""The beginning of the row's key. A blank and the number follow, except in format 1."""
+"""Prefix of the format key. A space and the number follow, except in format 1."""
 
 BARRIER = b"format 05"
-"""A row that earlier releases take for format 5, and that this one ignores. It exists while the
-layout has hosts with several members. Unlike a format it can go again."""
+"""A removable downgrade barrier: earlier releases read it as format 5, and this one ignores it.
+Present while any host in the layout has several members."""
 
 RETENTION_BARRIER = b"format 09"
-"""The same for releases before 0.5.0, which would free retained and undeleted buckets."""
+"""A downgrade barrier for releases before 0.5.0, which would purge retained and undeleted
+buckets."""
 
 RETAINING = b"retaining:"
-"""Begins the rows of `meta` with the bucket names that need `RETENTION_BARRIER`."""
+"""Prefix of the `meta` keys that list the buckets requiring `RETENTION_BARRIER`."""
 
 _BARRIERS = (BARRIER, RETENTION_BARRIER)
 _REMEMBERED = "store format"
 
 
 def row_of(number: int) -> bytes:
-    """Return the key of the row that stands for a format."""
+    """Return the `meta` key for a format version."""
     return PREFIX if number == 1 else b"%b %d" % (PREFIX, number)
 
 
 def format_in(rows: Iterable[bytes]) -> int:
-    """Return the highest format that these keys of `meta` name, or 0 if they name none."""
+    """Return the highest format version among these `meta` keys, or 0 if none."""
     named = [row for row in rows if row.startswith(PREFIX) and row not in _BARRIERS]
     ends = [row.removeprefix(PREFIX).strip() or b"1" for row in named]
     return max((int(end) for end in ends if end.isdigit()), default=0)
 
 
 def format_of(view: View) -> int:
-    """Return the format of a store, or 0 if it names none."""
+    """Return a store's format version, or 0 if it has none."""
     return format_in(_rows(view))
 
 
 def raise_format(txn: Transaction, number: int) -> None:
-    """Give the store at least this format, inside a job. Earlier releases then refuse the store.
-
-    This costs next to nothing if the store has the format already.
-    """
+    """Raise the store's format to at least `number`, locking out older releases. Cheap to
+    repeat."""
     if number not in FORMATS:
         raise ValueError(f"format {number} has no line in FORMATS")
     if txn.remembered.get(_REMEMBERED, 0) >= number:
@@ -91,7 +88,7 @@ def raise_format(txn: Transaction, number: int) -> None:
 
 
 def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
-    """Note whether a bucket name needs `RETENTION_BARRIER`, which stays while any name does."""
+    """Record whether a bucket requires `RETENTION_BARRIER`, which is set while any bucket does."""
     if is_retaining:
         txn.put("meta", RETAINING + name, ROW_FORMAT)
         txn.put("meta", RETENTION_BARRIER, ROW_FORMAT)
@@ -102,9 +99,9 @@ def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
 
 
 def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
-    """Raise `StorageFault` if this release cannot read a store of the format `number`.
+    """Raise `StorageFault` if this release cannot read format `number`.
 
-    `facts` are the rows of `meta` that say who the node is. A new store has none.
+    `facts` are the node's identity rows in `meta`. A new store has none.
     """
     if number == COMPRESSED_CHUNKS and not HAS_ZSTD:
         raise StorageFault(
