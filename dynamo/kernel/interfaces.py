@@ -85,6 +85,10 @@ class RingChangeStatus:
     """Estimated time until all data is copied, None if there is no estimate."""
 
 
+DISTANT_S = 0.01
+"""Round-trip time in seconds above which requests to a peer are pipelined to hide the latency."""
+
+
 class Replica(Protocol):
     """Access to the data of one node, which may be this node or a peer."""
 
@@ -93,6 +97,10 @@ class Replica(Protocol):
     @property
     def is_batching(self) -> bool:
         """Return True if a batch is queued for this node, so one more request is almost free."""
+
+    @property
+    def round_trip_s(self) -> float:
+        """The estimated network round-trip time to the node, or 0 if it is local or unknown."""
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Send one operation to the node and return its reply.

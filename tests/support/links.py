@@ -35,6 +35,8 @@ class Link:
 
     delay: float = 0.001
     """Seconds that a request or an answer takes."""
+    round_trip_s: float = 0.0
+    """The sender's estimate of the round-trip time. At 0, a `delay` looks like a slow node."""
     jitter: float = 0.0
     """Seconds that a request or an answer may take longer, at random."""
     chunk_delay: float = 0.0
@@ -59,6 +61,10 @@ class FarPeer:
     def __init__(self, here: TestNode, name: str, address: str) -> None:
         self.name = name
         self._here, self._address = here, address
+
+    @property
+    def round_trip_s(self) -> float:
+        return self._here.cluster.link(self._here.name, self.name).round_trip_s
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
         def do(there: TestNode) -> bytes:

@@ -20,6 +20,7 @@ from twisted.web.iweb import IResponse
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.peer_agent import WholeBody
+from dynamo.kernel.peers.round_trip import RoundTripTime
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
@@ -40,6 +41,7 @@ class PeerLink:
         self._client, self._me, self.name, self.address = client, me, name, address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
         self._clock = client.reactor
+        self.round_trip = RoundTripTime()
         self._ahead_s = 0.0
         """Seconds by which the peer's clock is ahead of this node's."""
         self._timeouts: TimeoutQueue | None = None
@@ -79,6 +81,7 @@ class PeerLink:
                     timer.cancel()
                 raise self._report_fault(error, self._clock.seconds() - began) from error
             timer.cancel()
+            self.round_trip.add_sample(began, self._clock.seconds())
             self._me.report_request(self.name, True)
             if response.code != 401:
                 return response.code, data

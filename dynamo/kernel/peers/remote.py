@@ -95,6 +95,10 @@ class RemoteReplica:
     def is_batching(self) -> bool:
         return READS in self._queues and self._queues[READS].is_batching
 
+    @property
+    def round_trip_s(self) -> float:
+        return self._link.round_trip.seconds
+
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return Deferred.fromCoroutine(self._read_chunk(digest, start, stop))
 

@@ -72,6 +72,10 @@ class LocalReplica:
     def is_batching(self) -> bool:
         return False
 
+    @property
+    def round_trip_s(self) -> float:
+        return 0.0
+
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         return maybeDeferred(self.handlers.get(type(op), _refuse), op)
 
