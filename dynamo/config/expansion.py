@@ -1,7 +1,7 @@
 """The changes that open a node to other machines, with a secret, TLS and keys.
 
 No file has to be encrypted anew. Encrypted files depend on the cluster's sealing key, which the
-node puts under the new secret by itself (`dynamo.features.secrets.sealing_keys`).
+node puts under the new secret by itself (`dynamo.features.encryption.sealing_keys`).
 """
 
 from __future__ import annotations

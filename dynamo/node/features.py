@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
+from dynamo.features.access.permissions import require_tag_access
 from dynamo.features.access.service import AccessControl
 from dynamo.features.access.setup import tell_cluster
 from dynamo.features.audit.api import AuditApi
@@ -23,6 +24,7 @@ from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.backup.monitoring import LastBackupApi, backup_readings
 from dynamo.features.bootstrap.service import Bootstrap
 from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.bucket_settings.quotas import BucketFull, Quotas
 from dynamo.features.conditional_writes.acceptor import Acceptor
 from dynamo.features.conditional_writes.stale_proposals import OldProposals
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
@@ -35,6 +37,7 @@ from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.disks.api import DisksApi
 from dynamo.features.disks.salvage import DiskSalvage
 from dynamo.features.disks.service import DiskService
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.erasure_coding.api import CodesApi
 from dynamo.features.erasure_coding.service import Codes, build_downloads
@@ -43,7 +46,6 @@ from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import is_listened
 from dynamo.features.feed.service import FeedParts
-from dynamo.features.file_tags.api import FileTagsApi
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.lifecycle.task import Lifecycle
@@ -53,7 +55,6 @@ from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.tombstones import CopiedDeletes
 from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
-from dynamo.features.quotas.service import BucketFull, Quotas
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
@@ -61,7 +62,7 @@ from dynamo.features.scrub.service import answer_slice
 from dynamo.features.secret_rotation.api import SecretApi
 from dynamo.features.secret_rotation.member import OwnSecrets
 from dynamo.features.secret_rotation.service import SecretChanges
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
 from dynamo.features.versioning.api import VersionsApi
@@ -204,7 +205,7 @@ class Features:
         yield LastBackupApi(coordinator).app
         yield CodesApi(coordinator, self.codes.plans, self.codes.status, self.codes.forecasts).app
         yield SettingsApi(coordinator).app
-        yield FileTagsApi(coordinator).app
+        yield FileTagsApi(coordinator, require_tag_access).app
         yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app
         yield AuditApi(coordinator).app
         yield TraceApi(coordinator).app

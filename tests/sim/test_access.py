@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.features.access.keys import AccessKeys, Revocation
 from dynamo.features.access.rules.signature_v4 import make_link
-from dynamo.features.secrets.rules import unwrap
+from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.kernel.membership.cluster_clock import LOOK_S
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.shell import Cluster

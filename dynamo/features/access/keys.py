@@ -38,7 +38,7 @@ from dynamo.features.access.rules.entries import (
     key_entry_name,
 )
 from dynamo.features.access.rules.identity_policy import validate_policy
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_disconnects import never_leaves
 from dynamo.kernel.coordinator.requests import Attempt

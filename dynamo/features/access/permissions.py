@@ -7,6 +7,7 @@ from typing import cast
 
 import attrs
 
+from dynamo.features.access.condition_values import show_to_policy
 from dynamo.features.access.rules.acl import Acl, decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.signature_v4 import FrameSigner
@@ -121,3 +122,14 @@ _EVERYTHING = RequestAccess()
 def access_of(request: Request) -> RequestAccess:
     """Return the rights of a request's client."""
     return _EVERYTHING if request.access is EVERYBODY else cast("RequestAccess", request.access)
+
+
+def require_tag_access(
+    request: Request, bucket: str, key: str, version: Version, new_tags: str | None
+) -> None:
+    """Require permission to set a version's tags to `new_tags`, or to read them if that is None."""
+    action = "GetObjectTagging"
+    if new_tags is not None:
+        action = "PutObjectTagging"
+        show_to_policy(request, {b"x-amz-tagging": new_tags.encode()})
+    access_of(request).require(action, bucket, key, stored_rights(version))

@@ -14,7 +14,7 @@ from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.policies_api import PoliciesApi
 from dynamo.features.access.setup import AccessSetup
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of

@@ -35,11 +35,11 @@ from dynamo.features.backup.rules.protocol import (
     Outcome,
 )
 from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
+from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
+from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
 from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
-from dynamo.features.secrets.rules import SEALING_KEY_BYTES
-from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
 from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal

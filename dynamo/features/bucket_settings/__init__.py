@@ -1,1 +1,1 @@
-"""One route for the settings that several features keep for a bucket."""
+"""The REST route for bucket settings (`api`), and enforcement of bucket quotas (`quotas`)."""

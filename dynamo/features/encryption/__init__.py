@@ -1,4 +1,6 @@
-"""Encrypted files, with a key of the cluster or of the client.
+"""Encryption at rest, for file contents (SSE-S3, SSE-C) and for stored credentials.
 
-`service.Encryption` is the coordinator's `Cipher`, and chooses the keys. `rules` has AES itself.
+service       implements the coordinator's `Cipher` and selects the key for each file
+sealing_keys  the cluster's master keys; also used by access keys, mirrors and webhooks
+rules/        the ciphers
 """

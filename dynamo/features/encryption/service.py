@@ -2,7 +2,7 @@
 
 A file is encrypted under the key of the cluster, or under a key that the client sends with every
 request (a *customer key*). The first kind is read like any other file. Without the customer key,
-nobody can read the second. `dynamo.features.encryption.rules` has the encryption itself.
+nobody can read the second. `dynamo.features.encryption.rules.content` has the encryption itself.
 
 The name, the size, the checksums and the headers of a file are not encrypted.
 """
@@ -17,7 +17,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, BadRequest, NotReady
-from dynamo.features.encryption.rules import (
+from dynamo.features.encryption.rules.content import (
     CONTENT_KEY_BYTES,
     NO_NONCE,
     Crypt,
@@ -27,7 +27,7 @@ from dynamo.features.encryption.rules import (
     unwrap_key,
     wrap_key,
 )
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.encryption import encrypts_by_default

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.access.permissions import RequestAccess
+from dynamo.features.bucket_settings.quotas import BucketFull, excess
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
@@ -30,7 +31,6 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
-from dynamo.features.quotas.service import BucketFull, excess
 from dynamo.features.s3.multipart.import_parts import ImportParts
 from dynamo.features.s3.multipart.stored_parts import (
     remove_upload,

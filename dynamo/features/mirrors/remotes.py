@@ -8,8 +8,8 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.mirrors.rules.configuration import Remote
-from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import REMOTE_MARK

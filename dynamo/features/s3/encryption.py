@@ -10,7 +10,7 @@ import base64
 import binascii
 import hashlib
 
-from dynamo.features.encryption.rules import CONTENT_KEY_BYTES
+from dynamo.features.encryption.rules.content import CONTENT_KEY_BYTES
 from dynamo.features.encryption.service import CLUSTER_KEY, key_kind, require_no_customer_key
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented

@@ -2,7 +2,7 @@
 
 The change is an entry of the table of buckets, which each member follows. It calls
 `Kernel.use_secrets`, and is a `ProblemSource`.
-docs/internals/features/secret-change.md says why it is safe.
+docs/internals/features/secret-rotation.md says why it is safe.
 
     rules      the steps, and the secrets that a member has in each
     messages   the query for a member's progress, and the delivery of a secret

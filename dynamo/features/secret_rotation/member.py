@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from dynamo.config.client_certificates import client_authorities
 from dynamo.config.first_start import Preparation, store_member_authorities
 from dynamo.config.rotated_secrets import RotatedSecrets
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.secret_rotation.messages import SecretsReply
 from dynamo.features.secret_rotation.rules import fingerprint
-from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.kernel import Kernel
 
 

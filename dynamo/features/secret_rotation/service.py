@@ -19,6 +19,7 @@ from twisted.internet.defer import maybeDeferred, succeed
 
 from dynamo.config.secret_folder import new_secret
 from dynamo.errors import BucketExists, DynamoError, NotReady, Refused
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.secret_rotation.member import OwnSecrets
 from dynamo.features.secret_rotation.messages import SecretDelivery, SecretsRead, SecretsReply
 from dynamo.features.secret_rotation.rules import (
@@ -29,7 +30,6 @@ from dynamo.features.secret_rotation.rules import (
     fingerprint,
     follow,
 )
-from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

@@ -1,4 +1,5 @@
-"""Tags of files and buckets. Policies, lifecycle rules and mirrors read them (`rules`).
+"""Object and bucket tags, as used by policies, lifecycle rules and mirrors.
 
-Clients set them in `dynamo.features.s3.tagging` and `dynamo.features.file_tags`.
+`rules` has the stored format and the limits, and `api` the REST routes. The S3 operations are in
+`dynamo.features.s3.tagging`.
 """

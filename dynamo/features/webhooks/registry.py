@@ -14,7 +14,7 @@ import msgspec
 
 from dynamo.config.schema import Webhook
 from dynamo.errors import NoSuchBucket, NotReady
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import WEBHOOK_MARK

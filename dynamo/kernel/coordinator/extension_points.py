@@ -90,7 +90,7 @@ class CurrentFiles(Protocol):
 
 
 class QuotaCheck(Protocol):
-    """Enforces a bucket's `max_bytes` before a write. Implemented by `dynamo.features.quotas`."""
+    """Enforces a bucket's `max_bytes`. Implemented by `dynamo.features.bucket_settings`."""
 
     async def require_room(
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None

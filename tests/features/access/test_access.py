@@ -18,7 +18,7 @@ from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import make_link
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.encryption.rules import (
+from dynamo.features.encryption.rules.content import (
     NO_NONCE,
     NONCE_BYTES,
     PartsDecryptor,

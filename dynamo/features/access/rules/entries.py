@@ -63,7 +63,7 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     """A name for people."""
 
     secret: bytes
-    """The secret, encrypted (`dynamo.features.secrets.rules`)."""
+    """The secret, encrypted (`dynamo.features.encryption.rules.sealing`)."""
 
     expires_ms: int | None = None
     """Wall clock time at which the key ends, in milliseconds since the epoch."""

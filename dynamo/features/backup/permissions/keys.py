@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.entries import StoredKey, decode_key, encode_key, key_id_of
 from dynamo.features.backup.permissions.statements import intersect_key_policies
 from dynamo.features.backup.permissions.stored import EntryState
-from dynamo.features.secrets.rules import unseal
+from dynamo.features.encryption.rules.sealing import unseal
 
 KeyStatus = Literal["present", "absent", "revoked", "conflict"]
 """The state of a saved key after a restore. With "conflict", the cluster has a key with the same id

@@ -41,7 +41,7 @@ class Remote(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the access key, "" if the store needs none."""
 
     secret: bytes = b""
-    """The secret of that key, encrypted (`dynamo.features.secrets.rules`)."""
+    """The secret of that key, encrypted (`dynamo.features.encryption.rules.sealing`)."""
 
     ca: str = ""
     """The certificates of the authorities to trust, in PEM. "" stands for those of the system."""

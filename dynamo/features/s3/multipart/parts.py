@@ -11,7 +11,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, TooLarge
-from dynamo.features.encryption.rules import NONCE_BYTES, crypt_from
+from dynamo.features.encryption.rules.content import NONCE_BYTES, crypt_from
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums

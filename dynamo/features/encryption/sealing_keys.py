@@ -2,7 +2,7 @@
 
 A cluster needs only one of them. If two nodes make one at the same moment, both stay, because
 something may be encrypted under either. They are entries of the table of buckets, so every member
-has them. `dynamo.features.secrets.rules` explains how they are stored.
+has them. `dynamo.features.encryption.rules.sealing` explains how they are stored.
 """
 
 from __future__ import annotations
@@ -13,7 +13,14 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import BucketExists, NotReady
-from dynamo.features.secrets.rules import NONCE_BYTES, SEALING_KEY_BYTES, seal, unseal, unwrap, wrap
+from dynamo.features.encryption.rules.sealing import (
+    NONCE_BYTES,
+    SEALING_KEY_BYTES,
+    seal,
+    unseal,
+    unwrap,
+    wrap,
+)
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, BucketProperties
 from dynamo.log import make_logger

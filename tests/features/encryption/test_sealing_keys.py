@@ -8,9 +8,9 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.features.access.keys import AccessKeys
+from dynamo.features.encryption.rules.sealing import unseal, unwrap
+from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
-from dynamo.features.secrets.rules import unseal, unwrap
-from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import make_draft

@@ -12,8 +12,8 @@ from dynamo.config import Config
 from dynamo.config.first_start import Preparation, with_secret
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import Refused
+from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
-from dynamo.features.secrets.rules import unwrap
 from dynamo.sim.shell import Cluster
 from tests.support.simulated import finish, pause_sweeps
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.features.quotas.service import BucketFull
+from dynamo.features.bucket_settings.quotas import BucketFull
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import VERSIONING

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import attrs
 import msgspec
 from blake3 import blake3
 
 from dynamo.errors import NoSuchFile, PreconditionFailed
-from dynamo.features.access.condition_values import show_to_policy
-from dynamo.features.access.permissions import access_of, stored_rights
 from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions, change_notes
 from dynamo.http.errors import Answer, json_answer
@@ -41,6 +41,8 @@ class FileTagsApi:
     """The routes `/v1/buckets/{bucket}/tags/{key}`."""
 
     coordinator: Coordinator
+    authorize: Callable[[Request, str, str, Version, str | None], None]
+    """`require_tag_access`. It is injected because access control imports this package."""
 
     app = ApiRoutes()
 
@@ -59,7 +61,7 @@ class FileTagsApi:
         live = (await self.coordinator.get(name, path, options=options)).record.siblings()
         if not live:
             raise NoSuchFile(name, path)
-        access_of(request).require("GetObjectTagging", name, path, stored_rights(live[0]))
+        self.authorize(request, name, path, live[0], None)
         if len(live) > 1:
             raise ConcurrentVersions(name, path, len(live))
         return json_answer(_FileTags(dict(sorted(tags_of(live[0]).items())), _seen(live[0])))
@@ -77,10 +79,9 @@ class FileTagsApi:
         name, path = decode_bucket(bucket), decode_key(key)
         wanted = await read_json(request, _FileTags, BODY_BYTES_MAX)
         text = encode_tags(wanted.tags.items())
-        show_to_policy(request, {b"x-amz-tagging": text.encode()})
 
         def edit(version: Version) -> dict[str, str]:
-            access_of(request).require("PutObjectTagging", name, path, stored_rights(version))
+            self.authorize(request, name, path, version, text)
             if wanted.seen not in (None, _seen(version)):
                 raise PreconditionFailed(
                     "Somebody has changed the file or its tags meanwhile. Look at them again."

@@ -1,0 +1,1 @@
+"""Ciphers for file contents (`content`) and for stored credentials (`sealing`)."""
