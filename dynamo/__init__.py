@@ -1,8 +1,7 @@
 """A leaderless object store that accepts writes while nodes are down, after Dynamo (SOSP 2007).
 
-`kernel` is the Dynamo of the paper, and `rest` its API. `features` has all else, one folder for
-each, and `node` puts them together. docs/internals/architecture.md has the picture, and follows
-a write and a read through the files.
+`kernel` implements the paper, `rest` is its API, `features` has everything else, and `node`
+assembles them. docs/internals/architecture.md traces a write and a read through the code.
 """
 
 __version__ = "0.5.0"

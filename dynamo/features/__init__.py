@@ -1,5 +1,6 @@
-"""All that the store offers beyond the Dynamo paper, one folder for each feature.
+"""Everything beyond the Dynamo paper, one package per feature.
 
-A feature has its rules without I/O (`rules`), its service, its messages between nodes, its routes
-and its verbs. `dynamo.node` hands it to the kernel at a seam (docs/internals/architecture.md).
+A feature may have I/O-free logic (`rules`), a service, inter-node messages, routes and CLI
+commands. `dynamo.node` plugs it into the kernel's extension points
+(docs/internals/architecture.md).
 """

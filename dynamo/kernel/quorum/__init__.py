@@ -1,4 +1,4 @@
-"""Quorums: asking several nodes (`poll`), and counting their answers towards R and W (`counting`).
+"""Quorum primitives: scatter-gather requests (`poll`) and counting towards R and W (`counting`).
 
-The values of n, r and w for a request are in `dynamo.kernel.coordinator.quorum_options`.
+`dynamo.kernel.coordinator.quorum_options` resolves N, R and W for a request.
 """

@@ -1,14 +1,9 @@
-"""Ways to be sure that no old request can still change a key.
+"""Barriers that prove that no stale write can still reach a key, so its tombstone can be purged.
 
-A tombstone may be purged only if no older copy of the key can come back. An old copy may still be
-in a delayed request, in work that a node has begun, or on a node that just received it. Three
-classes cover these cases:
-
-- `dynamo.kernel.replica.fences.RequestFences` refuses the late requests of a member.
-- `WorkInFlight` tells when all work has ended that began before a given moment. This is the idea of
-  read-copy-update (McKenney and Slingwine, "Read-Copy Update", 1998).
-- `KeyWatches` tells if a key was touched between two questions about it. Two equal answers alone do
-  not prove that.
+- `dynamo.kernel.replica.fences.RequestFences` rejects delayed requests.
+- `WorkInFlight` detects when all operations begun before an epoch have finished, as in
+  read-copy-update (McKenney and Slingwine, 1998).
+- `KeyWatches` detects a change between two checks of a key, which equal results cannot rule out.
 """
 
 from __future__ import annotations
@@ -23,30 +18,22 @@ from dynamo.kernel.model.record import RecordId
 
 @attrs.define
 class WorkInFlight:
-    """The work on this node that carries records from one place to another.
-
-    Several holders can share a piece of work, for example a read and each message that is made from
-    its result.
-    """
+    """Reference counts, by starting epoch, of the local operations that carry records."""
 
     _epoch: int = 1
-    """The present moment. It rises with each `mark_moment`."""
+    """The current epoch, advanced by `mark_moment`."""
 
     _held: dict[int, int] = attrs.field(factory=dict)
-    """Number of holders of the work that began at each moment."""
+    """Reference count by epoch."""
 
     def enter(self, since: int = 0) -> int:
-        """Start a piece of work and return the moment at which it began.
-
-        If `since` is given, add a holder to the work that began then. Each call needs a call of
-        `leave` with the returned moment.
-        """
+        """Take a reference on the current epoch, or on `since`. Pass the result to `leave`."""
         since = since or self._epoch
         self._held[since] = self._held.get(since, 0) + 1
         return since
 
     def leave(self, since: int) -> None:
-        """Remove a holder from the work that began at `since`."""
+        """Release a reference taken by `enter`."""
         left = self._held[since] - 1
         if left:
             self._held[since] = left
@@ -55,7 +42,8 @@ class WorkInFlight:
 
     @contextmanager
     def work(self) -> Iterator[int]:
-        """Count a block as a piece of work, and yield the moment at which it began."""
+        """Hold a reference on the current epoch for the duration of a block, and yield the
+        epoch."""
         since = self.enter()
         try:
             yield since
@@ -63,32 +51,31 @@ class WorkInFlight:
             self.leave(since)
 
     def is_quiet(self) -> bool:
-        """Return True if there is at most one request, and what follows the answer to the last."""
+        """Return True if at most one request, and the tail of the previous one, is in flight."""
         return sum(self._held.values()) <= 2
 
     def mark_moment(self) -> int:
-        """Start a new moment and return it. Work from here on counts as later."""
+        """Start a new epoch and return it."""
         self._epoch += 1
         return self._epoch
 
     def has_passed(self, mark: int) -> bool:
-        """Return True if all work that began before the moment `mark` has ended."""
+        """Return True if all operations that began before epoch `mark` have finished."""
         return all(since >= mark for since in self._held)
 
 
 @attrs.define
 class KeyWatches:
-    """The keys that other members watch.
+    """Detects writes to keys during other members' tombstone purge rounds.
 
-    A new round replaces the asker's previous one, which limits the memory. If two askers watch a
-    key, the earlier one is told that the key was touched.
+    A member's new round replaces its previous one. A second watcher of a key invalidates the first.
     """
 
     _watched: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
-    """Asker and round number, by key."""
+    """Watching member and round number, by key."""
 
     _asked: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
-    """Number and keys of each asker's last round."""
+    """Round number and keys, by watching member."""
 
     def watch(self, asker: str, number: int, keys: Iterable[RecordId]) -> None:
         """Watch these keys for `asker`, as its round `number`."""

@@ -1,9 +1,7 @@
-"""Count the answers to a quorum write or read (Dynamo §4.5).
+"""Counts the responses to a quorum read or write (Dynamo §4.5), without I/O.
 
-The coordinator tells a tally which nodes it asked and what came back. The tally's `verdict` says if
-the quorum is reached. It becomes `lost` as soon as the quorum cannot be reached any more. Which
-nodes to ask, and how long to wait, is decided in `dynamo.kernel.coordinator`. Riak's
-`riak_kv_put_core` and `riak_kv_get_core` are built the same way.
+A tally's `verdict` says whether the quorum is met, pending or out of reach.
+`dynamo.kernel.coordinator` chooses nodes and timeouts. Compare Riak's `riak_kv_put_core`.
 """
 
 from __future__ import annotations
@@ -141,14 +139,13 @@ class ReadTally(_Tally):
     """
 
     records: dict[str, Record] = {}
-    """The record that each node answered with, in order of arrival."""
+    """Each node's record, in order of arrival."""
 
     awaiting: dict[str, frozenset[str]] = {}
-    """The members on which each node's answer depends."""
+    """For each response, the members that must also respond before it counts."""
 
     hint_holders: set[str] = set()
-    """Nodes that are asked only because another answer depends on them. They never count towards
-    R."""
+    """Nodes queried only for their hints. They do not count towards R."""
 
     fallbacks: frozenset[str] = NOBODY
     """Targets that are fallbacks for an owner."""
@@ -160,7 +157,7 @@ class ReadTally(_Tally):
     """Number of targets that were not asked yet."""
 
     patient: bool = True
-    """False once the caller no longer waits for silent owners."""
+    """False once the coordinator has stopped waiting for unresponsive owners."""
 
     def add_answer(self, name: str, record: Record, awaiting: Iterable[str] = ()) -> None:
         self.open.discard(name)
@@ -195,9 +192,8 @@ class ReadTally(_Tally):
         return "pending" if self._possible() >= self.needed else "lost"
 
     def _possible(self) -> int:
-        """Return how many answers may count in the end, or any number from `needed` on if that is
-        enough.
-        """
+        """Return an upper bound on the responses that can still count; exact only below
+        `needed`."""
         unknown = len(self.open - self.hint_holders) + self.spare
         if unknown >= self.needed:
             return unknown

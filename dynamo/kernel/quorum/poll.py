@@ -1,8 +1,7 @@
-"""The one way to ask several nodes and wait for enough of them.
+"""Scatter-gather: send requests to several nodes and wait until enough have responded.
 
-A `Poll` knows which questions are open, which were answered and which have failed. Its user says
-whom to ask and what is enough, by a function or in a subclass. `Inquiry` is the subclass for the
-most frequent case: ask as few nodes as possible, and the next one if a node fails or is slow.
+`Poll` tracks pending, answered and failed requests. `Inquiry` adds hedging: it queries as few nodes
+as possible, and another whenever one fails or is slow.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from dynamo.log import make_logger
 from dynamo.runtime import timeline
 
 ASK_NEXT_AFTER_S = 0.15
-"""Seconds of silence after which the next node is asked as well."""
+"""Delay before a hedged request goes to the next node."""
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -30,22 +29,20 @@ log = make_logger()
 
 
 class Poll(Generic[K, T]):
-    """Questions to several nodes, and their answers of the type `T`.
+    """Collects responses of type `T` from several nodes.
 
-    Each question has a name of the type `K`, which is that of its node, or a tuple that begins with
-    that. If there is a `pace`, `note_silence` is called after its seconds.
-
-    Questions are never cancelled, because that would close the connection to a slow node. So
-    answers are still noted after a wait has ended.
+    Requests are keyed by node name, or by a tuple that starts with it. `pace` sets the hedging
+    delay (`note_silence`). Requests are never cancelled, which would close the connection to a slow
+    node, so responses are still recorded after a wait ends.
     """
 
     def __init__(self, clock: IReactorTime, pace: TimeoutQueue | None = None) -> None:
         self.clock, self._pace = clock, pace
         self.open: set[K] = set()
-        """The questions that have neither an answer nor an error yet."""
+        """The pending requests."""
         self.answers: dict[K, T] = {}
         self.errors: dict[K, BaseException] = {}
-        """The answers and the errors, each in the order of their arrival."""
+        """Like `answers`, in order of arrival."""
         self.is_over = False
         """True after a wait has ended."""
         self._is_waiting = False
@@ -54,23 +51,23 @@ class Poll(Generic[K, T]):
         self._timer: IDelayedCall | Timeout | None = None
         self._until = inf
         self._noting = 0
-        """Calls of the hooks that are in progress. A question that they ask may end at once."""
+        """Nesting depth of hook calls. A request that a hook sends may complete synchronously."""
         self._timeline = timeline.current.get()
         self._is_awaited = False
         """True while the timeline of a client's request counts this wait."""
         self._last: K | None = None
-        """The question that has ended last, while nothing else has happened since."""
+        """The request whose completion is being handled."""
 
     def ask(self, name: K, asked: Deferred[T]) -> None:
-        """Add a question. `asked` is the Deferred of its answer."""
+        """Track a request, given the Deferred of its response."""
         self.errors.pop(name, None)
         self.open.add(name)
         asked.addBoth(self._ended, name)
 
     def wait(self, seconds: float, is_enough: Callable[[], bool] | None = None) -> Deferred[None]:
-        """Fire when the answers are enough, when no more can come, or after so many `seconds`.
+        """Fire when enough responses have arrived, no more can arrive, or `seconds` have passed.
 
-        `is_enough` takes the place of the method. To cancel the result ends the wait.
+        `is_enough` overrides the method of that name. Cancelling the Deferred ends the wait.
         """
         done = self._done = Deferred(self._stop)
         self._is_enough = is_enough
@@ -78,7 +75,7 @@ class Poll(Generic[K, T]):
         return done
 
     def begin(self, seconds: float = inf) -> None:
-        """Begin a wait whose end only `finish` learns."""
+        """Start waiting without a Deferred. `finish` is called when the wait ends."""
         self._is_waiting, self.is_over = True, False
         self.go_on()
         if self._is_waiting:
@@ -89,8 +86,7 @@ class Poll(Generic[K, T]):
             self._set_timer(inf if self._pace is None else self._pace.seconds, seconds)
 
     def go_on(self) -> None:
-        """End the wait if that is due. Ask another node if the answers so far are too few, and no
-        question is open."""
+        """End the wait if it is satisfied; otherwise query another node if nothing is pending."""
         while self._is_waiting and not self._noting:
             is_enough = self.is_enough() if self._is_enough is None else self._is_enough()
             if is_enough or not (self.open or self.ask_next()):
@@ -100,19 +96,20 @@ class Poll(Generic[K, T]):
 
     @property
     def place(self) -> str:
-        """The node whose answer has ended the wait, or else those that have not answered."""
+        """The nodes that the request trace blames for this wait: the last to respond, or all
+        pending."""
         if self._last is not None:
             return _node_of(self._last)
         return " ".join(sorted({*map(_node_of, self.open)})) or timeline.WORK
 
     def release_request(self) -> None:
-        """Note that the client's request waits no longer, although the questions may go on."""
+        """Stop attributing this wait to the client's request trace."""
         if self._timeline is not None and self._is_awaited:
             self._is_awaited = False
             self._timeline.end(self)
 
     def missing_answers(self) -> str:
-        """Return one clause that says which nodes gave no answer, and why."""
+        """Describe the failed and pending requests, for an error message."""
         errors = sorted(self.errors.items(), key=lambda each: str(each[0]))
         said = [str(e) if isinstance(e, DynamoError) else f"no answer from {n}" for n, e in errors]
         silent = [f"no answer from {', '.join(sorted(map(str, self.open)))}"] if self.open else []
@@ -121,7 +118,7 @@ class Poll(Generic[K, T]):
     # The hooks for subclasses.
 
     def is_enough(self) -> bool:
-        """Return True if the wait can end although questions are open."""
+        """Return True if the wait can end although requests are pending."""
         return False
 
     def ask_next(self) -> bool:
@@ -129,28 +126,23 @@ class Poll(Generic[K, T]):
         return False
 
     def note_answer(self, name: K, answer: T) -> None:
-        """Take an answer."""
         self.answers[name] = answer
 
     def note_error(self, name: K, error: BaseException) -> None:
-        """Take the error of a node, and ask another one in its place."""
+        """Record a node's error and query another node instead."""
         self.errors[name] = error
         if not self.is_over:
             self.ask_next()
 
     def note_silence(self, left_s: float) -> float:
-        """Ask another node because the answers are late. The wait may last `left_s` seconds longer.
-
-        Return the seconds after which this is called again.
-        """
+        """Send a hedged request, with `left_s` until the deadline. Return the delay until the
+        next."""
         assert self._pace is not None
         self.ask_next()
         return self._pace.seconds
 
     def finish(self) -> None:
-        """Take the end of the wait."""
-
-    # What drives the hooks.
+        """Called when the wait ends."""
 
     def _ended(self, result: T | Failure, name: K) -> None:
         self.open.discard(name)
@@ -214,10 +206,9 @@ def _node_of(question: Hashable) -> str:
 
 
 class Inquiry(Poll[str, T]):
-    """A question to the nodes in `names`, in this order, until enough of them have answered.
+    """A hedged request to `needed` of the nodes `names`, in order of preference.
 
-    `ask(name)` sends the question. More nodes than necessary may get it. `needed` is their number.
-    After each `pace` of silence, and for each node that fails, the next one is asked as well.
+    `ask(name)` sends it. Each failure, and each `pace` without a quorum, adds the next node.
     """
 
     def __init__(

@@ -1,9 +1,9 @@
-"""Buckets, which all members store.
+"""Coordination of bucket metadata, which every member stores.
 
-operations       what clients can ask for
-bucket_changes   creating, changing and deleting, in the order that `bucket_ballots` gives
-bucket_register  reading the latest state from most members, and writing it to all
-bucket_closing   deleting a bucket only if it is empty
-deleted_buckets  undeleting and purging, in the order that `bucket_consensus` gives
-bucket_totals    the number and size of its files
+- `operations`: the interface for client requests.
+- `bucket_changes`: create, update and delete, serialised by `bucket_ballots`.
+- `bucket_register`: majority reads and writes of the metadata.
+- `bucket_closing`: deleting a bucket only if it is empty.
+- `deleted_buckets`: undelete and purge, decided by `bucket_consensus`.
+- `bucket_totals`: file count and size.
 """

@@ -1,15 +1,10 @@
-"""Claims and ballots, which order the requests that create or change the same bucket.
+"""Serialises concurrent read-modify-write updates of a bucket's metadata.
 
-A change derives the new state of a bucket from the present one. If two requests start from the same
-state, the later stamp undoes the other change. Two things prevent that:
+- A request first takes a short lease (a *claim*) from one member. That avoids most conflicts.
+- For safety it also announces its timestamp to a majority as a Paxos-style ballot. The update
+  counts only if a majority stores it before seeing a higher ballot; otherwise it is retried.
 
-- A request *claims* the next state at one member, which grants it to one request only. This is
-  enough unless that member is silent or the request is slow. A claim itself changes nothing.
-- So the request also tells most members its stamp as a *ballot*, as in Paxos. Its change counts
-  only if most members store it before they know a later ballot. Every later ballot then starts from
-  this change. Otherwise the request tries again with a higher one.
-
-Members only grant claims and merge states for this, so those of earlier releases take part.
+Members only grant leases and merge states, so older releases can take part.
 """
 
 from __future__ import annotations
@@ -30,24 +25,24 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply
 
 SILENT_S = 0.3
-"""Seconds of silence after which another node is asked for the claim."""
+"""Timeout after which the lease is requested from the next node."""
 CLAIM_S = 2.0
-"""Seconds that a claim lasts. If its request fails, others can go on after that."""
+"""Duration of a lease on a bucket's next change."""
 PAUSE_S = (0.01, 0.2)
-"""Shortest and longest pause of a request that waits for others, in seconds."""
+"""Range of the random delay before a conflicting update is retried."""
 CHANGE_MARK = ENTRY_MARK + "turn/"
-"""Begins the name under which the next change of a bucket is claimed. No state has such a name."""
+"""Prefix of the lease name for a bucket's next change. It collides with no bucket."""
 STAMP_CLASSES = 1024
-"""The ballots of each member leave another remainder by this number."""
+"""Each member uses its own residue modulo this number, which makes ballots unique."""
 
 Derive = Callable[[Bucket, int], Awaitable[Bucket]]
-"""Returns the state that follows a state, if the change has this stamp. It may refuse by an error,
-and is called several times."""
+"""Computes new bucket metadata from the current state and a timestamp. It may raise, and may be
+called repeatedly."""
 
 
 @attrs.define(eq=False)
 class BucketBallots:
-    """The part of a node that changes buckets by ballots, and grants claims to all nodes."""
+    """Runs ballots for bucket updates, and grants leases to other nodes."""
 
     view: ClusterView
     register: BucketRegister
@@ -56,15 +51,15 @@ class BucketBallots:
     rng: Random
     _claims: Claims = attrs.field(factory=lambda: Claims(CLAIM_S))
     _last: dict[str, int] = attrs.field(factory=dict)
-    """This node's last stamp for each bucket whose stamps are too far ahead for its clock."""
+    """The last ballot issued for each bucket whose timestamps exceed the clock skew limit."""
 
     async def change(
         self, known: Bucket, derive: Derive, until: float, read: Callable[[], Awaitable[Bucket]]
     ) -> Bucket:
-        """Change a bucket whose latest state was `known`, and return its new state.
+        """Apply `derive` to a bucket atomically, starting from `known`, and return the new state.
 
-        `read` returns the latest state again. Raises `NoSuchBucket` if the bucket is deleted
-        meanwhile. Raises `QuorumNotMet` or `NotReady` at `until`, in seconds of the clock.
+        `read` rereads the state for a retry. Raises `NoSuchBucket` if the bucket is deleted
+        meanwhile, and `QuorumNotMet` or `NotReady` at the deadline `until`.
         """
         first, request = known, ""
         sent: frozenset[str] = frozenset()
@@ -73,7 +68,7 @@ class BucketBallots:
             if not state.is_there or state.generation != first.generation:
                 raise NoSuchBucket(first.name)
             wanted = await self.register.fit(state, await derive(state, stamp))
-            # A request that has overtaken this one may still undo what this one has sent.
+            # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.
             return wanted.restamp(sent, stamp)
 
         while True:
@@ -81,7 +76,7 @@ class BucketBallots:
             request = request or f"{self.view.name}/{stamp}"
             wanted = await follow(known, stamp)
             if wanted.is_like(known):
-                # Nothing changes. But an earlier request may have told only some members.
+                # No change, but an earlier request may have reached only some members.
                 await self.register.publish(wanted, until)
                 return wanted
             claim = BucketClaim(CHANGE_MARK + known.name, known.revision, request)
@@ -98,7 +93,8 @@ class BucketBallots:
             known = await read()
 
     async def claim(self, name: str, op: BucketClaim) -> str | None:
-        """Claim the next state of a bucket. Return the node that granted it, None if refused."""
+        """Request the lease on a bucket's next change. Return the granting node, or None if
+        denied."""
         for node in self.register.ranking(name):
             if node == self.view.name:
                 break
@@ -115,7 +111,7 @@ class BucketBallots:
         return self.view.name if self.grant(op).new else None
 
     def grant(self, op: BucketClaim) -> BucketClaimReply:
-        """Grant or refuse a claim. Handles `BucketClaim`."""
+        """Handle `BucketClaim`: grant or deny a lease."""
         known = self.register.table.get(op.name)
         new = known.generation < op.generation and self._claims.grant(
             op.name, op.generation, op.request, self.clock.seconds()
@@ -123,7 +119,7 @@ class BucketBallots:
         return BucketClaimReply(self.view.name, known, new)
 
     def _stamp(self, known: Bucket) -> int:
-        """Return a later ballot than all in `known`. No other request gets the same."""
+        """Return a unique ballot above all those in `known`."""
         after = max(known.last_ballot, self._last.pop(known.name, 0))
         least = self.stamps.tick(after=after)
         own = sum(member.name < self.view.name for member in self.view.members())
@@ -134,7 +130,7 @@ class BucketBallots:
         return stamp
 
     async def _pause(self, name: str, until: float, *, is_sent: bool) -> None:
-        """Wait a moment for other requests. Raise `NotReady` if no time is left for a ballot."""
+        """Back off after a conflict. Raise `NotReady` if no time is left for another ballot."""
         if self.clock.seconds() + 2 * PAUSE_S[1] >= until:
             outcome = "may still take effect" if is_sent else "was not made"
             raise NotReady(

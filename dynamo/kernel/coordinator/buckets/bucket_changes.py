@@ -1,14 +1,9 @@
-"""Operations on buckets: create, change, find and delete.
+"""Creates, updates, looks up and deletes buckets.
 
-The node that takes the client's request makes the change itself. It asks most members for the
-latest state of the bucket, derives the new state from it, and sends that to all members
-(`dynamo.kernel.coordinator.buckets.bucket_register`). States can be merged in any order
-(`dynamo.kernel.model.bucket`). So a message that arrives twice, or hours late, undoes nothing.
-
-If several clients create the same bucket at once, one of them must learn that it made the bucket.
-So a request first claims the bucket's next generation at one node, which grants it to one request
-only. Ballots order the requests that change the same bucket
-(`dynamo.kernel.coordinator.buckets.bucket_ballots`).
+The coordinator reads the metadata from a majority, derives the new state and sends it to all
+members (`dynamo.kernel.coordinator.buckets.bucket_register`). States merge in any order
+(`dynamo.kernel.model.bucket`), so late or duplicate messages are harmless. Concurrent requests are
+serialised by `dynamo.kernel.coordinator.buckets.bucket_ballots`.
 """
 
 from __future__ import annotations
@@ -64,14 +59,14 @@ from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 
 AWAY_S = 1.0
-"""Seconds for which a node that was away asks the others for a bucket that it knows."""
+"""Timeout for revalidating a locally known bucket while this node may be stale."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class BucketCoordinator:
-    """The part of a node that carries out its clients' operations on buckets."""
+    """Executes client operations on buckets."""
 
     view: ClusterView
     table: BucketTable
@@ -100,22 +95,18 @@ class BucketCoordinator:
         self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        """Return the functions that answer peers, for
-        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
+        """Return the peer request handlers, for `LocalReplica.handlers`."""
         return {BucketClaim: self.ballots.grant, BucketForward: self.register.pass_on}
 
     async def find(self, name: str) -> Bucket:
-        """Return a bucket.
-
-        Raises `NoSuchBucket` only if most members know of none, and `QuorumNotMet` if too few
-        answer.
-        """
+        """Look up a bucket. Raises `NoSuchBucket` only if a majority agrees, else
+        `QuorumNotMet`."""
         bucket = self.table.get(name)
         if not bucket.is_there:
             bucket = await self.register.latest(name, self._deadline())
         elif self.view.was_away():
-            # The bucket may have been deleted meanwhile, and made again. If too few members answer,
-            # this node serves by what it knows, like any node that is cut off.
+            # The bucket may have been deleted and recreated. Without a majority, use the local
+            # state, as any partitioned node does.
             try:
                 bucket = await self.register.latest(name, self.clock.seconds() + AWAY_S)
             except QuorumNotMet:
@@ -133,16 +124,17 @@ class BucketCoordinator:
             raise NoSuchBucket(bucket.name)
 
     def require_version(self, version: int, needs: str) -> None:
-        """Raise `NotOffered` while a member would not heed an entry of this protocol version.
+        """Raise `NotOffered` unless all members support protocol `version`.
 
-        `needs` begins the error's text, as in "Mirrors need release 0.3".
+        `needs` begins the error message, as in "Mirrors need release 0.3".
         """
         if older := self.view.protocol.members_before(version):
             hosts = ", ".join(hosts_of(older))
             raise NotOffered(f"{needs} or later on all nodes. Upgrade {hosts}.")
 
     async def latest(self, name: str) -> Bucket:
-        """Return the latest state of a name, also if it is deleted. Raises `QuorumNotMet`."""
+        """Read a bucket's metadata from a majority, even if it is deleted. Raises
+        `QuorumNotMet`."""
         return await self.register.latest(name, self._deadline())
 
     async def list_all(self) -> list[Bucket]:
@@ -154,7 +146,7 @@ class BucketCoordinator:
         return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
 
     async def catch_up(self) -> None:
-        """Learn what this node has missed. Raise `NotReady` if it stays behind the others."""
+        """Refresh stale metadata from the other members. Raise `NotReady` if that fails."""
         await self.view.catch_up()
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
@@ -170,14 +162,11 @@ class BucketCoordinator:
         client_left: Callable[[], bool] = never_leaves,
         created_ms: int | None = None,
     ) -> BucketClaimReply:
-        """Create a bucket. If it exists and `change` is true, give it these properties.
+        """Create a bucket or, with `change`, update an existing one.
 
-        With `edit`, a bucket that exists gets the result of `edit` for its latest properties
-        instead. `edit` may refuse by an error. `created_ms` gives a new bucket an earlier date.
-
-        Raises `BucketExists` if the bucket exists and `change` is false, and `Replaced` if the
-        client repeats the request and the bucket was deleted since. Also raises `ClientLeft`,
-        `TooManyBuckets`, `SettingsFull` and `QuorumNotMet`.
+        An update applies `edit`, which may raise, or else sets `properties`. `created_ms` backdates
+        a new bucket. Raises `BucketExists`, `ClientLeft`, `TooManyBuckets`, `SettingsFull`,
+        `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been deleted.
         """
         until = self._deadline()
         while True:
@@ -198,7 +187,7 @@ class BucketCoordinator:
             stamp = self._stamp(known)
             may_have_rivals = not known.is_entry or name.startswith(CONTESTED)
             intent = known.intend(stamp) if may_have_rivals else known
-            # The clock of this machine may be behind. The stamp follows those of the others.
+            # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
             wanted = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
             self._require_room(known, wanted)
@@ -216,7 +205,7 @@ class BucketCoordinator:
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
     async def change_entry(self, name: str, edit: Callable[[bytes], bytes]) -> None:
-        """Replace the content of an entry by the result of `edit`, which may refuse by an error.
+        """Update a system entry's payload with `edit`, which may raise.
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
@@ -236,19 +225,17 @@ class BucketCoordinator:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> Bucket:
-        """Change documents of a bucket (`dynamo.kernel.model.documents`).
+        """Update a bucket's configuration documents. A retry with the same `attempt` has no effect.
 
-        `edit` gets the latest properties and returns the new texts by name, "" for a document to
-        delete. It may refuse by an error. If the client repeats the request, nothing changes any
-        more. Also raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and
-        `ClientLeft`.
+        `edit` maps the current properties to new texts by name ("" deletes), and may raise. Also
+        raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and `ClientLeft`.
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)
         if not known.is_there:
             raise NoSuchBucket(name)
         if earlier_stamp(known, attempt) is not None:
-            # That try may have told only some members.
+            # The earlier attempt may have reached only some members.
             await self.register.publish(known, until)
             return known
 
@@ -260,7 +247,7 @@ class BucketCoordinator:
             # Only the documents get the new stamp. So a node of an earlier release, which has no
             # ballot, can change other properties at the same time.
             changed = _remember(state.change(state.stamp, properties), attempt, stamp)
-            if CLOSING not in texts:  # A bucket can also be deleted if there is no room.
+            if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
                 self._require_room(state, changed)
             return changed
 
@@ -275,12 +262,10 @@ class BucketCoordinator:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
-        """Delete the present generation of a bucket. A bucket created later is not affected.
+        """Delete a bucket's current generation. Its data is retained unless `purge` is set.
 
-        Its data is retained for the grace period, unless `purge` is true.
-        `require` gets the latest state of the bucket, and may refuse by an error. Raises `Replaced`
-        if the client repeats the request and the bucket was made again since. Also raises
-        `ClientLeft`, `NoSuchBucket` and `QuorumNotMet`.
+        `require` checks the current state and may raise. Also raises `ClientLeft`, `NoSuchBucket`,
+        `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been recreated.
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)
@@ -322,7 +307,7 @@ class BucketCoordinator:
     async def purge(
         self, known: Bucket, chosen: Sequence[RetainedBucket], until: float
     ) -> list[RetainedBucket]:
-        """Let all members free these retained buckets. Return those that no undelete has saved."""
+        """Purge these retained buckets by consensus. Return those that were not undeleted first."""
         derive = partial(retention.purge, generations={each.generation for each in chosen})
         stored = (await self.consensus.decide(known, derive, until)).stored_buckets()
         return [each for each in chosen if each.bucket.bucket_id not in stored]
@@ -346,11 +331,7 @@ class BucketCoordinator:
         return None if is_taken(decided) else wanted.with_vote(decided.vote)
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
-        """Make a deleted bucket again, and return its latest state.
-
-        `is_needed` gets the state of the deleted bucket. If it returns False, the bucket stays
-        deleted. Raises `QuorumNotMet`.
-        """
+        """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
         until = self._deadline()
         known = await self.register.latest(name, until)
         if known.is_there or not is_needed(known):
@@ -368,10 +349,9 @@ class BucketCoordinator:
         return restored
 
     async def _keep_rights(self, gone: bytes, restored: bytes) -> None:
-        """Give access keys the rights that they had in a deleted bucket, now that it is made again.
+        """Copy permissions from the deleted bucket id `gone` to the recreated one, `restored`.
 
-        `gone` and `restored` are the ids of both. Leave out a right that was given before, because
-        it may have been taken away since.
+        A permission that already has an entry is skipped, because it may have been revoked.
         """
         table = self.table
         names = [n for n in {*table.states, *table.unstored} if bucket_id_of_right(n) == gone]
@@ -385,20 +365,16 @@ class BucketCoordinator:
         self.limits.require_room(self.table.live, self.table.sizes, known, wanted)
 
     async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
-        """Return the latest state of a bucket, provided that the client still waits.
+        """Read a bucket's metadata, and raise `ClientLeft` if the client has disconnected.
 
-        This process may have been stopped for a while with the request in its socket. The client
-        may have given up since, and may never have meant to change this state.
+        After a long process pause, an abandoned request must not change newer state.
         """
         known = await self.register.latest(name, until, asks_all=True)
         require_client(client_left)
         return known
 
     async def _answer_again(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
-        """Return the answer to an earlier try of a change, which had the stamp `done`.
-
-        That try may have told only some members.
-        """
+        """Republish a change that was applied at timestamp `done`, and repeat its response."""
         await self.register.publish(known, until)
         is_new = known.is_there and wall_ms_of(done) == known.created_ms
         return BucketClaimReply(self.view.name, known, is_new)
@@ -411,10 +387,10 @@ class BucketCoordinator:
         until: float,
         client_left: Callable[[], bool],
     ) -> Bucket:
-        """Change the properties of a bucket by `edit`. Its owner and its documents stay.
+        """Apply `edit` to a bucket's properties, preserving its owner and configuration documents.
 
-        All members are told even if nothing changes. An earlier request that set the same
-        properties may have reached only some of them.
+        The state is published even if unchanged, in case an earlier request reached only some
+        members.
         """
 
         async def derive(state: Bucket, stamp: int) -> Bucket:
@@ -441,10 +417,10 @@ class BucketCoordinator:
         return await self.ballots.change(known, derive, until, read)
 
     async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:
-        """Raise `NotReady` if a bucket would get fewer copies while a member may need them.
+        """Raise `NotReady` if the replication factor would drop while a member recovers a lost
+        disk.
 
-        A member that lost its disk gets its files back from the other owners. With fewer copies
-        these would not be owners any more.
+        The replicas that it recovers from would be cleaned up.
         """
         before, after = known.properties.n or self.defaults.n, properties.n or self.defaults.n
         if after >= before:
@@ -458,8 +434,8 @@ class BucketCoordinator:
             )
 
     async def _announce(self, intent: Bucket, until: float) -> bool:
-        """Tell most members the intent to create a bucket. Return False if one of them knows that
-        another request has created it meanwhile."""
+        """Record a creation intent on a majority. Return False if the bucket was created
+        meanwhile."""
         return (await self.register.spread(intent, until)).generation == intent.generation
 
     def _stamp(self, known: Bucket) -> int:
@@ -470,7 +446,7 @@ class BucketCoordinator:
 
 
 def require_generation(known: Bucket) -> None:
-    """Raise `BadRequest` if a name has no generation left."""
+    """Raise `BadRequest` if the bucket name has been created `GENERATIONS_MAX` times."""
     if known.generation == GENERATIONS_MAX:
         raise BadRequest(
             "bucket_name_used_up",
@@ -480,7 +456,7 @@ def require_generation(known: Bucket) -> None:
 
 
 def earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:
-    """Return the stamp of an earlier try of the same request, None if there was none."""
+    """Return the timestamp at which this idempotent request was already applied, or None."""
     return None if attempt is None else dict(known.changes).get(attempt.write)
 
 

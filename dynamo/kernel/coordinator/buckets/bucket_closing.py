@@ -1,12 +1,11 @@
-"""Deleting a bucket only if it has no files, while clients may write to it.
+"""Deletes a bucket only if it is empty, safely against concurrent writes.
 
-All live members first learn that the bucket is closing. From then on they acknowledge no write in
-it. So every write that was acknowledged is there when the node looks for files. If there are none,
-all live members learn that the bucket may be deleted at any later time, even if this fails now.
+The bucket is first marked as closing, after which members acknowledge no writes. A scan then sees
+every acknowledged write. If it finds none, members are told that the deletion may take effect at
+any later time.
 
-If the node fails, the bucket is open again after a minute. Each member measures that by its own
-monotonic clock, from the moment when a write first meets the closed bucket there. The node gives up
-after half a minute, so no bucket is deleted that is open again.
+If the coordinator fails, each member reopens the bucket a minute after it first rejected a write,
+by its monotonic clock. The coordinator times out after half that.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.wire.peer_messages import BucketClaimReply, Scan
 
 CLOSING_S = 60.0
-"""Seconds after which a bucket is open again."""
+"""Seconds after which a bucket that is marked as closing accepts writes again."""
 
 OLD_MS = 10 * 60_000
-"""A document of this age, in milliseconds, was left by a node that has failed."""
+"""A closing marker older than this was left by a failed coordinator, and is ignored."""
 
 
 class BucketClosing:
-    """The part of a node that deletes empty buckets, and refuses writes to them meanwhile."""
+    """Deletes empty buckets, and rejects writes to them meanwhile."""
 
     def __init__(self, replicas: Replicas) -> None:
         self.replicas, self.buckets, self.clock = replicas, replicas.buckets, replicas.clock
         self._met: dict[str, tuple[str, float]] = {}
-        """By bucket name, the text of its document, and the time when a write first met it here."""
+        """Per bucket, its closing marker and when that first blocked a write on this node."""
 
     async def delete_if_empty(
         self,
@@ -55,10 +54,10 @@ class BucketClosing:
         except NoSuchBucket:
             if attempt is None:
                 raise
-            # An earlier try may have deleted the bucket, and gets the same answer.
+            # An earlier attempt may have deleted the bucket; repeat its response.
             return await self.buckets.delete(name, attempt=attempt, client_left=client_left)
-        # The text of the document is the present time in milliseconds, plus a random number. So the
-        # request recognizes its own document, and all members can tell how old it is.
+        # The marker is the current time plus jitter, which identifies this request and gives its
+        # age.
         mine = str(self.replicas.wall_ms() + self.replicas.rng.randrange(1000))
         until = self.clock.seconds() + CLOSING_S / 2
 

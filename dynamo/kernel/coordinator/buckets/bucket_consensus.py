@@ -24,7 +24,7 @@ from dynamo.kernel.model.retention import revives_purged_data
 
 @attrs.define(eq=False)
 class BucketConsensus:
-    """The proposer. The other members only merge states."""
+    """The Paxos proposer for purge and undelete. Acceptors only merge bucket states."""
 
     register: BucketRegister
     rng: Random
@@ -32,10 +32,10 @@ class BucketConsensus:
     async def decide(
         self, known: Bucket, derive: Callable[[Bucket], Bucket], until: float
     ) -> Bucket:
-        """Choose and publish the state that `derive` returns for the latest one, and return it.
+        """Reach consensus on `derive(current state)`, publish it and return it.
 
-        `derive` may be called several times, also with its own result, and may refuse by an error.
-        Raises `QuorumNotMet` or `NotReady` at `until`, in seconds of the clock.
+        `derive` may raise, and must accept its own result. Raises `QuorumNotMet` or `NotReady` at
+        the deadline `until`.
         """
         register, clock = self.register, self.register.clock
         while True:

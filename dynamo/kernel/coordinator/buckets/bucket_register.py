@@ -1,12 +1,11 @@
-"""The latest state of each bucket, read from most members and written to all.
+"""An atomic register for each bucket's metadata: read from a majority, written to all members.
 
-Every member stores the states of all buckets. Once a state was read or published, every later read
-finds this state or a newer one. This is the register of Attiya, Bar-Noy and Dolev ("Sharing Memory
-Robustly in Message-Passing Systems", 1995). It merges states where theirs compares timestamps.
-Only the first member of each host counts towards "most" (`dynamo.kernel.hosts`).
+This is the ABD register (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in Message-Passing
+Systems", 1995), with a merge in place of timestamp comparison. Each host has one vote. Deadlines
+(`until`) are reactor times.
 
-Clients are mostly served by what a member knows itself. So a change also has to reach the other
-members. One that does not store it at once is reminded, and catches up before it serves again.
+Members serve clients from their local table, so one that misses a write is notified over gossip and
+catches up before it serves again.
 """
 
 from __future__ import annotations
@@ -41,42 +40,36 @@ NAMESPACE = b"buckets!"
 HERE = ("alive", "suspect")
 """The liveness of members that may be up."""
 RETRY_S = 0.1
-"""Seconds between two tries."""
 SILENT_S = 0.3
-"""Seconds after which a member counts as silent. Then others are asked, or a change goes on without
-it."""
+"""Seconds after which a bucket read or write proceeds without an unresponsive member."""
 READ_S = 2.0
-"""Seconds that a look-up may take."""
+"""Timeout of a majority read of bucket metadata."""
 FIRST_TRY_S = 0.5
-"""Seconds that a member may take to store a new state. The time doubles with each further try."""
+"""Initial timeout for a member to store bucket metadata. It doubles with each retry."""
 
 _Poll = Poll[str, BucketsReply]
 
 
 @attrs.define(eq=False)
 class BucketRegister:
-    """The shared states of all buckets, as this node reads and writes them."""
+    """Reads and writes bucket metadata across the cluster."""
 
     view: ClusterView
     table: BucketTable
     clock: IReactorTime
     stamps: StampClock
-    """It observes the stamps of the members that were asked. So a bucket that is made now has a
-    later stamp than the files of the one before."""
+    """Advanced by members' replies, so that a recreated bucket is newer than all its old files."""
     older: OlderMembers | None = None
 
     async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
-        """Return the state `wanted`, which follows `known`, in a form that all members can keep."""
+        """Adapt the new state `wanted` to what members of older releases can store."""
         return wanted if self.older is None else await self.older.fit_bucket(known, wanted)
 
     async def latest(self, name: str, until: float, *, asks_all: bool = False) -> Bucket:
-        """Return the latest state of a bucket. By then most members know this state.
+        """Read a bucket's metadata from a majority, writing it back if replicas differ.
 
-        If some of them know an older state, most members are told the latest one first. The request
-        that made it may have stopped half-way, and a later read could miss it. Raises
-        `QuorumNotMet` at `until`, in seconds of the clock, or after `READ_S`.
-
-        With `asks_all`, all members are asked at once, so that a silent one costs no time.
+        `asks_all` queries all members at once, so that an unresponsive one adds no delay. Raises
+        `QuorumNotMet` at `until` or after `READ_S`.
         """
         me, poll, until = self.view.name, _Poll(self.clock), min(until, self._now() + READ_S)
         quorums = self._quorums()
@@ -99,17 +92,14 @@ class BucketRegister:
         states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
         if any(state != latest for state in states):
-            # The members that store it now may know of a rival creation that is still on its way.
+            # The write-back may reveal a competing creation that is still in flight.
             found = await self.spread(latest, self._now() + READ_S)
             if found.generation == latest.generation and INTENT in dict(found.changes):
                 return latest.intend(dict(found.changes)[INTENT])
         return latest
 
     async def list_latest(self, until: float) -> list[Bucket]:
-        """Return the latest state of every name that most members know, sorted by name.
-
-        Raises `QuorumNotMet` at `until`, in seconds of the clock.
-        """
+        """Read the whole bucket table from a majority, sorted by name. Raises `QuorumNotMet`."""
         states, poll, quorums = dict[str, Bucket](), _Poll(self.clock), self._quorums()
 
         async def read(node: str) -> BucketsReply:
@@ -132,9 +122,9 @@ class BucketRegister:
         return [states[name] for name in sorted(states)]
 
     async def spread(self, bucket: Bucket, until: float) -> Bucket:
-        """Tell most members a state that changes nothing for clients. Return it merged with theirs.
+        """Write a state with no client-visible change to a majority. Return it merged with theirs.
 
-        Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        Raises `QuorumNotMet` at the deadline `until`.
         """
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
@@ -145,10 +135,10 @@ class BucketRegister:
         return _merged([bucket, self.table.get(bucket.name), *theirs])
 
     async def publish(self, bucket: Bucket, until: float) -> Bucket:
-        """Tell all members the new state of a bucket. Return it merged with those of most members.
+        """Write new bucket metadata to all members. Return it merged with a majority's states.
 
-        Return when most members of the ring have it on disk, and every other member that is up has
-        it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        On return it is durable on a majority, and every other live member has it or knows that it
+        is stale. Raises `QuorumNotMet` at the deadline `until`.
         """
         bucket = await self.fit(self.table.get(bucket.name), bucket)
         self._require_time(bucket, until)
@@ -164,7 +154,7 @@ class BucketRegister:
         return held
 
     def pass_on(self, op: BucketForward) -> Deferred[BucketsReply]:
-        """Tell a member a bucket's state, for another node that cannot reach the member."""
+        """Relay bucket metadata to a member that the sender cannot reach directly."""
 
         def late(result: Any, seconds: float) -> Any:
             raise PeerUnreachable(op.to, f"said nothing for {seconds:g} s")
@@ -186,15 +176,13 @@ class BucketRegister:
     async def _tell_most(
         self, bucket: Bucket, poll: _Poll, until: float
     ) -> tuple[tuple[int, int], str] | None:
-        """Tell all members a state, and wait until most members of the ring have stored it.
+        """Send bucket metadata to all members, and wait until a majority has stored it.
 
-        Return None on success. At `until`, return how many members have it, how many are needed,
-        and why the others do not. `poll` gets the answers, also those that come later.
+        Return None on success, or ((stored, needed), reason) at `until`. `poll` collects the
+        replies.
         """
-        # If this node fails before it has told anybody that a bucket is deleted, the others go on
-        # to use the bucket. So this node stores the deletion last. Otherwise it would delete their
-        # files when it is back. An entry, such as an access key, has no files, so its deletion is
-        # stored first.
+        # Store a bucket deletion locally last. Otherwise a coordinator that crashed before
+        # replicating it would later delete files written meanwhile. System entries have no files.
         me, is_last = self.view.name, bucket.deleted and not bucket.is_entry
 
         def is_met(*more: str) -> bool:
@@ -226,14 +214,14 @@ class BucketRegister:
                 await deferLater(self.clock, pause)  # type: ignore[arg-type]
 
     async def _keep_here(self, bucket: Bucket, poll: _Poll) -> None:
-        """Make sure that this node knows a state that most members have, also if its disk fails."""
+        """Apply committed metadata locally, in memory if the disk fails."""
         held = self.table.get(bucket.name)
         if held.merge(bucket) != held:
             await poll.wait(SILENT_S, lambda: self.view.name not in poll.open)
             self.table.hold([bucket])
 
     async def _leave_behind(self, poll: _Poll) -> None:
-        """Give the members that lack a state a moment to store it. Remind those that do not."""
+        """Wait briefly for the remaining members, then notify those that missed the write."""
 
         def awaited() -> list[str]:
             return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
@@ -247,11 +235,9 @@ class BucketRegister:
         await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
 
     async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> BucketsReply:
-        """Tell one member a state, until the member has it on disk, refuses it, or is down.
+        """After `pause` seconds, send bucket metadata to one member, retrying until `until`.
 
-        Nothing is sent from `until` on, in seconds of the clock. Every second try goes through
-        another member, because the direct link may be broken. After a failure the caller sets a
-        `pause` in seconds, because a call can fail at once.
+        Every second attempt is relayed through another member, in case the direct route is broken.
         """
         tries, patience = 0, FIRST_TRY_S
         if pause:
@@ -297,7 +283,7 @@ class BucketRegister:
         return list(dict.fromkeys([*self.ranking(name), *beside]))
 
     def _quorums(self) -> JointQuorum:
-        """Return the quorum that is needed: most hosts of each ring."""
+        """Return the required quorum: a majority of the hosts in each active ring."""
         rings = (self.view.ring, self.view.second_ring)
         groups = [frozenset(ring.hosts) for ring in rings if ring is not None]
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))

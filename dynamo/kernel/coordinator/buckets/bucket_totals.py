@@ -1,11 +1,7 @@
-"""The number of files in each bucket, and their size.
+"""Computes each bucket's file count and size from per-node counters.
 
-Each node counts the copies that it owns (`dynamo.kernel.storage.records.bucket_sizes`). The sum
-over all nodes, divided by the number of copies of a file, is the number of files. No file is read
-for that.
-
-If a member does not answer, its part is estimated from those of the others, because the ring
-spreads the keys evenly. The result is then not exact.
+The counters (`dynamo.kernel.storage.records.bucket_sizes`) are summed and divided by the
+replication factor. An unresponsive member's part is extrapolated.
 """
 
 from __future__ import annotations
@@ -25,25 +21,24 @@ from dynamo.kernel.wire.peer_messages import BucketSizes
 PATIENCE_S = 0.5
 """Seconds that a member has to answer."""
 FRESH_S = 2.0
-"""Seconds for which the answers of the members are used. So many clients that ask cost no more than
-one."""
+"""How long the members' bucket counters are cached."""
 
 
 @attrs.frozen
 class BucketTotal:
-    """The files of a bucket."""
+    """The file count and size of a bucket."""
 
     objects: int
     """The number of files that exist."""
     bytes: int
-    """The size of the bucket's contents, each of them counted once."""
+    """The logical size of the bucket's files, before replication."""
     exact: bool
-    """False if copies were missing or on their way when this was counted."""
+    """False if the totals are estimates, because replicas were missing or in transit."""
 
 
 @attrs.frozen
 class VersionedTotal(BucketTotal):
-    """The files of a bucket with versioning. Its `bytes` include the old versions."""
+    """The totals of a versioned bucket. `bytes` includes noncurrent versions."""
 
     versions: int
     """The number of all versions and delete markers."""
@@ -51,15 +46,15 @@ class VersionedTotal(BucketTotal):
 
 @attrs.define(eq=False)
 class BucketTotals:
-    """Adds up what the members own of each bucket."""
+    """Collects and sums the members' per-bucket counters."""
 
     view: ClusterView
     clock: IReactorTime
     defaults: Defaults
     _sizes: dict[str, dict[bytes, tuple[int, int]]] = attrs.field(factory=dict)
-    """The last answer of each member by its name: files and bytes by bucket id."""
+    """(files, bytes) by member and bucket id."""
     _hidden: dict[str, dict[bytes, tuple[int, bool]]] = attrs.field(factory=dict)
-    """The same for `BucketSizesReply.hidden`."""
+    """`BucketSizesReply.hidden` by member and bucket id."""
     _are_complete: bool = False
     """True if no member that has answered knows of missed writes."""
     _fresh_until: float = 0.0
@@ -93,9 +88,10 @@ class BucketTotals:
         return totals
 
     def _find_shown(self, bucket_id: bytes) -> tuple[float, bool]:
-        """Return the share of a bucket's versions that are files, and True if it is exact.
+        """Return the fraction of a bucket's object versions that are current, and whether it is
+        exact.
 
-        A member of release 0.3 does not count them, so the others stand for it.
+        Members of release 0.3 do not count this, so their part is extrapolated.
         """
         versions = hidden = 0
         is_exact = True
@@ -107,11 +103,11 @@ class BucketTotals:
         return 1 - hidden / max(versions, 1), is_exact
 
     async def _ask_all(self) -> None:
-        """Ask all members that seem to be up, and wait for their answers for a moment."""
+        """Refresh the cached counters from all healthy members."""
         view = self.view
         names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
         answers, _ = await ask_members(view, self.clock, names, BucketSizes(), PATIENCE_S)
-        # A write into a bucket with a limit asks for one bucket. There may be thousands of others.
+        # Index by bucket id, because quota checks look up one bucket among thousands.
         self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}
         self._hidden = {n: {row[0]: row[1:] for row in a.hidden} for n, a in answers.items()}
         self._are_complete = all(answer.complete for answer in answers.values())

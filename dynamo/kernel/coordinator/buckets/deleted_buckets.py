@@ -32,8 +32,6 @@ class NoSuchDeletedBucket(CallersFault):
 
 @attrs.define(eq=False)
 class DeletedBuckets:
-    """The operations on deleted buckets."""
-
     replicas: Replicas
 
     async def list_all(self) -> list[RetainedBucket]:

@@ -69,7 +69,7 @@ class BucketOperations:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> Bucket:
-        """Change documents of a bucket, as in `BucketCoordinator.change_documents`."""
+        """Update a bucket's configuration; see `BucketCoordinator.change_documents`."""
         self.replicas.require_joined()
         return await self.buckets.change_documents(
             name, edit, attempt=attempt, client_left=client_left
@@ -85,13 +85,13 @@ class BucketOperations:
     ) -> tuple[str, Bucket]:
         """Delete a bucket with all its files. Unless `purge` is true, it can be undeleted.
 
-        Raises `NoSuchBucket` and `QuorumNotMet`, and the refusal of `locks` if there are files.
+        A bucket with object lock must be empty. Raises `NoSuchBucket` and `QuorumNotMet`.
         """
         refusal = None
         try:
             found = await self.find_bucket(name)
         except NoSuchBucket:
-            if attempt is None:  # Else an earlier try may have deleted it, and gets its answer.
+            if attempt is None:  # A retry gets the response of its earlier attempt.
                 raise
         else:
             refusal = None if self.locks is None else self.locks.refusal(found)
@@ -120,10 +120,8 @@ class BucketOperations:
         return made.coordinator, made.bucket
 
     async def find_bucket(self, name: str) -> Bucket:
-        """Return a bucket.
-
-        Raises `NoSuchBucket` only if most members confirm that there is none, else `QuorumNotMet`.
-        """
+        """Look up a bucket. Raises `NoSuchBucket` only if a majority agrees, else
+        `QuorumNotMet`."""
         return await self.replicas.find_bucket(name)
 
     async def list_buckets(self) -> list[Bucket]:

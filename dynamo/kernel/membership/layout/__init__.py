@@ -1,1 +1,1 @@
-"""The agreement of the members on the layout, which says who owns which data."""
+"""Consensus on the cluster layout, which assigns partitions to members. Begin with `service.py`."""

@@ -1,10 +1,9 @@
-"""The processes of hosts on their way into the ring and out of it.
+"""Decides which of a host's processes and disks should be in the ring.
 
-The first member of a host speaks for all its members (`dynamo.kernel.hosts`). It *invites* the
-others by gossip, once it has found its cluster and no member runs an earlier release. Until then
-nobody sees them (`dynamo.kernel.gossip.swim.joining`). When they are ready, the whole host joins in
-one change. A new number of processes, a new zone and a new weight are one change, too. So is
-each change of its disks (`dynamo.kernel.ring.layout.host_disks`).
+The host's primary member acts for all its processes (`dynamo.kernel.hosts`). Once it has found the
+cluster and no member runs an older release, it invites the others by gossip
+(`dynamo.kernel.gossip.swim.joining`). The whole host then joins in one ring change. Changes of
+process count, zone, weight or disks (`dynamo.kernel.ring.layout.host_disks`) work the same way.
 """
 
 from __future__ import annotations
@@ -28,16 +27,14 @@ from dynamo.kernel.wire.protocol import DISK_SIZES, HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_names
 
 GATHER_S = 15.0
-"""Seconds for which a change waits for one more process. Then it begins with those that are
-ready, and the others join later."""
+"""How long a ring change waits for another process of a host before it starts without it."""
 
 
 @attrs.define(eq=False)
 class HostMembers:
-    """The members that hosts should have in the ring.
+    """Computes each host's desired ring members.
 
-    `me` is this node as it is configured, and `count` the number of processes of its host. If the
-    host has `disks`, these decide in place of the count.
+    `me` is this node as configured. Its host has one member per disk, or else `count` members.
     """
 
     me: RingMember
@@ -48,13 +45,10 @@ class HostMembers:
     clock: IReactorTime
 
     _ready_since: tuple[int, float] | None = None
-    """The number of members that a change had to begin with, and since when it has so many."""
+    """The number of ready members, and when that number last changed."""
 
     def invited(self, layout: Layout) -> int:
-        """Return how many processes of this host may take part in the cluster.
-
-        Those that the ring has are among them also if the count is lower, because they must leave.
-        """
+        """Return how many of this host's processes may gossip, including those being drained."""
         if listed := self.disks.listed:
             count, version = 1 + max(disk.index for disk in listed), DISK_SIZES
         else:
@@ -69,11 +63,11 @@ class HostMembers:
         return any(member.size for member in on_host(layout.next_members, host_of(self.me.name)))
 
     def lost_members(self) -> list[str]:
-        """Return the members of this host whose disks an operator has given up."""
+        """Return this host's members whose disks an operator has declared lost."""
         return [member_name(self.me.name, d.index) for d in self.disks.listed if d.state == "lost"]
 
     def own_members(self, layout: Layout) -> tuple[RingMember, ...]:
-        """Return the members that this host should ask for now, or () if it waits to join."""
+        """Return the ring members to propose for this host, or () if it is not ready to join."""
         if self.has_disks(layout):
             present = on_host(layout.next_members, self.me.name)
             if self._older_members(layout, DISK_SIZES):
@@ -87,7 +81,8 @@ class HostMembers:
         return tuple(member for member in ready if layout.knows(member.name))
 
     def founders(self) -> Sequence[RingMember]:
-        """Return the members that found a cluster now, or () if this node must not begin that."""
+        """Return the initial members of a new cluster, or () if this node must not bootstrap one
+        now."""
         firsts = self.peers.founders(self.me)
         if not firsts or self._older_members(NONE):
             return firsts
@@ -105,24 +100,25 @@ class HostMembers:
         return ready if self._has_gathered(len(ready), wanted) and has_me else ()
 
     def joiners(self, layout: Layout) -> list[tuple[RingMember, ...]]:
-        """Return the members of each other host that wants to join, and can be added as a whole.
+        """Return the members of each other joining host whose processes are all ready.
 
-        A host with disks asks for itself, and does not say that it joins.
+        Multi-disk hosts are not included, because they propose their own join.
         """
         firsts = [first for first, is_ready in self.peers.joiners(layout).items() if is_ready]
         if layout.has_further_members or any(
             self._count_of(m.name) > 1 for m in (self.me, *firsts)
         ):
             if self._older_members(layout):
-                return []  # Each asks for itself.
+                return []  # Each host proposes its own join.
             firsts = [m for m in firsts if self.protocol.version_of(m.name) >= HOSTS_AND_FEEDS]
         hosts = [self._ready(first, self._count_of(first.name), layout) for first in firsts]
         return [own for own in hosts if len(own) == self._count_of(own[0].name)]
 
     def is_unwanted(self, layout: Layout) -> bool:
-        """Return True if this process is in no ring, and its host has no use for it.
+        """Return True if this process is neither in the ring nor wanted by the host's
+        configuration.
 
-        A process without a layout first waits a while, because a ring may have it.
+        A process that has no layout yet first waits, since it may still be in the ring.
         """
         index, listed = index_of(self.me.name), self.disks.listed
         staying = [0, *(disk.index for disk in listed if disk.state == "stays")]
@@ -162,8 +158,8 @@ class HostMembers:
         return ""
 
     def _older_members(self, layout: Layout, version: int = HOSTS_AND_FEEDS) -> list[str]:
-        """Return the members that would take further members for hosts, or ignore their sizes.
-        They would misplace all data."""
+        """Return the members too old for multi-process or multi-disk hosts; they would misplace
+        data."""
         if not layout.version:
             return [n for n in self.peers.by_name if self.protocol.version_of(n) < version]
         return [] if self.protocol.all_speak(version) else self.protocol.members_before(version)
@@ -171,7 +167,7 @@ class HostMembers:
     def _count_of(self, host: str) -> int:
         record = self.peers.record(host)
         if self._disks_of(host):
-            return 1  # Its further members must not get equal parts.
+            return 1  # Its other members join with their disk sizes, not with equal shares.
         return self.count if record is None else record.invited
 
     def _disks_of(self, host: str) -> tuple[HostDisk, ...]:
@@ -183,12 +179,14 @@ class HostMembers:
     def _with_disks(
         self, first: RingMember, layout: Layout
     ) -> tuple[tuple[RingMember, ...], list[HostDisk]]:
-        """Return the members that a host with disks can have now, and the disks to wait for."""
+        """Return a multi-disk host's ready members, and the disks whose processes are not ready."""
 
         def is_ready(disk: HostDisk) -> bool:
             name = member_name(first.name, disk.index)
             if disk.fault and disk.index:
-                return layout.in_ring(name)  # One that fails while it joins would hold up the ring.
+                return layout.in_ring(
+                    name
+                )  # A failing disk that joined would block the ring change.
             return not disk.index or self._is_ready(layout, name)
 
         disks, present = self._disks_of(first.name), on_host(layout.next_members, first.name)
@@ -196,7 +194,7 @@ class HostMembers:
         return members_with_disks(first, disks, present, is_ready), absent
 
     def _is_ready(self, layout: Layout, name: str) -> bool:
-        """Return True if a further member is in the ring, or can join it."""
+        """Return True if a secondary process is in the ring or ready to join it."""
         peer = self.peers.by_name.get(name)
         if peer is None or peer.member.role is Role.LEAVING or peer.problem:
             return layout.knows(name)

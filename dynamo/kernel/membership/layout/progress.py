@@ -1,10 +1,7 @@
-"""The progress of the members with the present layout, as they report it by gossip.
+"""Tracks, through gossip, whether the members are ready for the next stage of a ring change.
 
-While the ring changes, any news from a member may mean that all members are ready. So the member
-that was last found not ready is checked first. In a large cluster most checks end there.
-
-A member may be up and unable to follow, because its port is closed or its disk is full. After a few
-seconds it counts as down. It recovers its data later, like a member that was away.
+A member that is up but blocked, by a closed port or a full disk, counts as down after a few seconds
+and recovers its data later.
 """
 
 from __future__ import annotations
@@ -26,14 +23,13 @@ PATIENCE_S = 5.0
 """Seconds for which a change must wait for the same reason before the reason is logged."""
 
 FOLLOW_S = 3.0
-"""Seconds for which each layout waits even for a member that is blocked. It may still learn the
-layout and end its older requests."""
+"""How long a ring change waits for a blocked member, which may still drain its older requests."""
 
 ASK_S = 2.0
-"""Seconds between two questions to a member that holds a layout up, for each 100 members."""
+"""Polling interval for a member that delays a ring change, per 100 members."""
 
 DISK_BLOCKER = "its disk is full or fails"
-"""The blocker of a member that is reachable, but cannot store new files."""
+"""The blocker of a member that cannot store new files. Peers compare this text, so it is fixed."""
 
 log = make_logger()
 
@@ -54,32 +50,31 @@ class ProgressHost(Protocol):
         """Return the record of another member as gossip knows it, or None."""
 
     def copy_counts(self) -> frozenset[int]:
-        """Return the different numbers of copies that buckets ask for. Empty if there is no
-        bucket."""
+        """Return the distinct replication factors of all buckets."""
 
     def blocker(self, name: str) -> str:
         """Return why a member that is up cannot follow a change of the ring, or ""."""
 
     def ask_again(self, name: str) -> None:
-        """Ask a member how it is, so that `blocker` is up to date."""
+        """Refresh a member's state, so that `blocker` is up to date."""
 
 
 class LayoutProgress:
-    """The progress of all members. `mine` is that of this node, whose name is `me`."""
+    """The progress of all members through the current ring change."""
 
     def __init__(self, me: str, host: ProgressHost, mine: OwnProgress) -> None:
         self._me = me
         self._host = host
         self._mine = mine
         self._untaken_of: tuple[object, tuple[str, ...]] = (None, ())
-        """The last result of `_untaken`, with what it was computed from."""
+        """Cache key and result of `_untaken`."""
         self._left_behind_of: tuple[object, tuple[str, ...]] = (None, ())
-        """The same for `left_behind`."""
+        """Cache key and result of `left_behind`."""
         self._looked: tuple[int, float] = (0, 0.0)
         """A layout version, and the time at which `log_waiting` last looked for a reason."""
         self._why = self._told = ""
         self._last = {"use": "", "ready": ""}
-        """The member that was last found not ready, for each kind of check."""
+        """Per check, the last member that failed it. Testing it first keeps checks cheap."""
         self._began: tuple[int, float] = (0, 0.0)
         """A layout version, and the time at which `follow` first saw it."""
         self._overdue = 0
@@ -87,8 +82,7 @@ class LayoutProgress:
         self._asked_at = 0.0
 
     def follow(self, layout: Layout, now: float) -> None:
-        """Note how long a layout has waited, and ask the member that holds it up. Call it
-        regularly, with the time in seconds."""
+        """Track how long the layout has been pending, and poll the member that delays it."""
         if self._began[0] != layout.version:
             self._began = (layout.version, now)
         if now < self._began[1] + FOLLOW_S:
@@ -121,7 +115,7 @@ class LayoutProgress:
         return name == self._me or (record is not None and record.is_running)
 
     def is_awaited(self, layout: Layout, name: str) -> bool:
-        """Return True if a layout waits for a member, because it is up and can follow."""
+        """Return True if a ring change must wait for this member: it is up and not blocked."""
         if name == self._me:
             return True
         is_overdue = self._overdue == layout.version
@@ -167,7 +161,7 @@ class LayoutProgress:
         return sorted({name for names in self._missing(layout).values() for name in names})
 
     def waits_for(self, layout: Layout) -> list[str]:
-        """Return sentences that say why the next step of a change is not taken yet."""
+        """Return human-readable reasons why the ring change cannot advance."""
         waits = [
             " ".join([why.format(spoken_names(hosts)), *map(self._remedy, hosts.items())])
             for why, names in self._missing(layout).items()
@@ -179,7 +173,7 @@ class LayoutProgress:
         return [*waits, *describe_waiting(layout, lacks)]
 
     def _missing(self, layout: Layout) -> dict[str, list[str]]:
-        """Return the members that `missing_members` names, by a sentence with their reason."""
+        """Return the members that block the ring change, keyed by message template."""
         if layout.stage == "steady":
             return {}
         lacks = {name: self._lack(layout, name) for name in layout.names()}
@@ -207,7 +201,7 @@ class LayoutProgress:
         return {why: names for why, names in found.items() if names}
 
     def _remedy(self, missing: tuple[str, tuple[str, ...]]) -> str:
-        """Return what an operator can do about a host, whose `missing` members hold a change up."""
+        """Return advice for the operator about a host whose members block a ring change."""
         host, (name, *_) = missing
         if not self.is_running(name) and self.is_running(host):
             if any(m.size and belongs_to(m.name, host) for m in self._mine.ring.members):
@@ -221,25 +215,23 @@ class LayoutProgress:
         return f"{name} is up, but {self._host.blocker(name)}. `dynamo doctor` says what to do."
 
     def log_waiting(self, layout: Layout, now: float) -> None:
-        """Log why a change does not go on, if the reason has lasted. Call it regularly, with the
-        time in seconds."""
+        """Log why a ring change is blocked, once the reason has persisted. Call periodically."""
         if self._looked[0] != layout.version:
             self._looked, self._why, self._told = (layout.version, now), "", ""
         if now < self._looked[1] + PATIENCE_S:
             return
         self._looked = (layout.version, now)
         before, self._why = self._why, " ".join(self.waits_for(layout))
-        # A reason is logged once, and only if it was the same at the last look.
+        # Log each reason once, and only if it is unchanged since the last check.
         if self._why and self._why == before != self._told:
             self._told = before
             log.info("The ring does not change yet: {why}", why=before)
 
     def left_behind(self, layout: Layout) -> tuple[str, ...]:
-        """Return owners that may go on with the old ring on their own, or (). The change waits
-        until enough of them are back.
+        """Return unavailable owners that could still form a quorum on the old ring, or ().
 
-        A member may go down before it learns that reads have switched. So the old ring stays until
-        enough of its owners have said that they use the new one.
+        They may not know that reads have switched, so the old ring stays until enough have
+        acknowledged.
         """
         mine, going = self._mine, layout.stage == "going"
         if layout.stage == "steady" or mine.second_ring is None:
@@ -265,11 +257,10 @@ class LayoutProgress:
         return self._left_behind_of[1]
 
     def _follows_while_full(self, layout: Layout, name: str) -> bool:
-        """Return True if a member has stored this layout although its disk is full, and the switch
-        need not wait for it to get free space.
+        """Return True if the ring can switch without waiting for this member's full disk.
 
-        That is so if it has all its data. It is also so in a join or the removal of a dead member,
-        unless a live one leaves. Freeing space may depend on the switch, so it catches up later.
+        The member must have stored the layout. It must also have all its data, unless the change
+        only adds members or removes dead ones: freeing space may then depend on the switch.
         """
         if self._host.blocker(name) != DISK_BLOCKER or self.acked_layout(name) < layout.version:
             return False
@@ -290,7 +281,7 @@ class LayoutProgress:
     def _lack(self, layout: Layout, name: str) -> Lack:
         there = self.is_awaited(layout, name)
         if layout.role(name) == "joining":
-            # Nobody needs its data, so it would only take copies away if it cannot keep them.
+            # A blocked joining member would be assigned replicas that it cannot store.
             there = there and not self._host.blocker(name)
         elif name == self._me and self._follows_while_full(layout, name):
             return ""  # Otherwise each full member would wait for itself, and none would propose.
@@ -323,8 +314,7 @@ class LayoutProgress:
         return self._untaken_of[1]
 
     def _any(self, what: str, layout: Layout, holds: Callable[[str], bool]) -> bool:
-        """Return True if `holds` is true for any member. Check the member first for which it last
-        was."""
+        """Return True if `holds` is true for any member, trying the last match first."""
         last = self._last[what]
         if last and layout.knows(last) and holds(last):
             return True

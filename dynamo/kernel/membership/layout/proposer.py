@@ -1,5 +1,4 @@
-"""The proposer's side of the vote on the next layout, which follows Paxos
-(`dynamo.kernel.ring.layout.paxos`)."""
+"""The Paxos proposer for the next layout (`dynamo.kernel.ring.layout.paxos`)."""
 
 from __future__ import annotations
 
@@ -37,12 +36,12 @@ LISTEN_S = 0.5
 """Seconds for which a proposer waits for further promises, if they may show that an earlier change
 was never decided."""
 BACKOFF_S = 0.2
-"""Longest wait in seconds after the first failed ballot. It grows with each further one."""
+"""Base delay after a failed ballot. It grows with each further failure."""
 
 
 @attrs.define(eq=False)
 class Proposer:
-    """The ballots that this node starts."""
+    """Runs Paxos ballots for new layouts."""
 
     view: ClusterView
     progress: LayoutProgress
@@ -55,12 +54,10 @@ class Proposer:
     async def decide(
         self, base: Layout, value: Layout, make: Callable[[Layout], Layout | None]
     ) -> Layout | None:
-        """Try to get `value` decided as the layout after `base`. Return the layout that was
-        decided.
+        """Run one ballot for `value` as the successor of `base`, and return the decided layout.
 
-        That may be another value, from an earlier ballot. The result is None if nothing was
-        decided, or if this node cannot tell. `make(base)` has returned `value`. The first phase may
-        take long, so `make` is called again after it. If it returns None, `value` is given up.
+        That may be an earlier ballot's value, or None if the outcome is unknown. `make(base)` is
+        re-evaluated after the prepare phase, and `value` is abandoned if it returns None.
         """
         names, needed = acceptors(base, value, self.view.name)
         ballot = next_ballot(self.view.name, [self._seen])
@@ -79,8 +76,7 @@ class Proposer:
         return chosen if mine.decided else None
 
     def ask_within_limit(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
-        """Send one request to a member. It fails if there is no answer within `ANSWER_S`
-        seconds."""
+        """Send a request to a member, with the timeout `ANSWER_S`."""
         return self.view.replica(name).call(op).addTimeout(ANSWER_S, self.clock)
 
 

@@ -18,18 +18,15 @@ KEPT = 4
 
 
 class RingCache:
-    """The rings by their members.
-
-    They have as many partitions and copies as `empty_ring`. `in_thread` runs a long
-    computation, in another thread if the node has one.
-    """
+    """Caches rings by member list. `empty_ring` gives the partition count and replication
+    factor."""
 
     def __init__(self, empty_ring: Ring, in_thread: Run) -> None:
         self._empty_ring, self._in_thread = empty_ring, in_thread
         self._built = BoundedMap[tuple[RingMember, ...], Ring](KEPT)
 
     async def prepare(self, layout: Layout) -> None:
-        """Build the rings of a layout, so that `get` returns them at once."""
+        """Build a layout's rings off the reactor thread, so that `get` does not block."""
         for members in filter(None, (layout.members, layout.second_members)):
             if members not in self._built:
                 self._keep(members, await self._in_thread(partial(self._build, members)))

@@ -1,7 +1,7 @@
-"""The changes of the ring that operators ask for: a host leaves, or a dead one is removed.
+"""Operator-initiated ring changes: decommissioning a host, or removing a dead one.
 
-A request applies to the member's role in the ring at the time of the request. If others change
-that role first, nothing happens. So a request that arrives late or twice undoes nothing.
+A request fails if the host's role in the ring changes first, so late and duplicate requests are
+harmless.
 """
 
 from __future__ import annotations
@@ -26,27 +26,25 @@ from dynamo.kernel.ring.layout.layout import (
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 PATIENCE_S = 5.0
-"""Seconds for which a change is tried until a majority of the members agrees."""
+"""Timeout for reaching consensus on an operator's ring change."""
 
 
 @attrs.define(eq=False)
 class RingChanges:
-    """Changes of the ring that operators begin."""
-
     layouts: LayoutService
     view: ClusterView
     buckets: BucketTable
 
     async def leave(self, *, force: bool = False) -> Layout:
-        """Begin to remove this node from the ring, and return the layout that says so.
+        """Start decommissioning this host, and return the new layout.
 
-        If fewer than N members would be left, `force` is needed. Raises `Refused` if the change is
-        not possible now, and `NotReady` if too few members agree in time.
+        `force` allows fewer than N hosts to remain. Raises `Refused` if the change is not possible
+        now, and `NotReady` if there is no consensus in time.
         """
         return await self._take_out("leave", host_of(self.layouts.me.name), force)
 
     async def remove(self, name: str, *, force: bool = False) -> Layout:
-        """Do as `leave`, for a member that is down for good. Also raises `NoSuchMember`."""
+        """Like `leave`, but for a host that is permanently down. Also raises `NoSuchMember`."""
         return await self._take_out("remove", name, force)
 
     async def cancel_leave(self) -> Layout:
@@ -109,9 +107,9 @@ class RingChanges:
 
 
 def _too_many_leave(name: str, layout: Layout) -> str:
-    """Return why a member cannot be taken out while others leave."""
+    """Return the error message for removing a member while too many others are leaving."""
     others = [f"`dynamo ring cancel {n}`" for n in layout.hosts if layout.leaves_by_itself(n)]
-    # They may wait for this very member.
+    # Their departure may be waiting for this member.
     stay = f" Or let them stay first: {', '.join(others)}." if others else ""
     return (
         f"Other members are leaving already. Without {name} as well, data that only these members "

@@ -1,15 +1,12 @@
-"""This node's part in the agreement on the layout of the ring.
+"""Holds this node's current layout, and acts as Paxos acceptor and proposer for the next.
 
-`LayoutService` holds the layout that this node uses, and votes on the next one. By itself it also
-proposes a new layout for these reasons:
+A host's primary member proposes a layout on its own initiative:
 
-- to found a cluster, together with other nodes that have none;
-- to join the ring, or to change the zone, weight, processes or disks of this node's host in it;
-- to take the next step of a change that is under way, as soon as all members are ready.
+- to bootstrap a cluster;
+- to join the ring, or to apply a new zone, weight, process count or set of disks;
+- to advance a ring change once all members are ready. Live hosts take turns by name.
 
-Only the first member of a host does so. The next step is proposed by the live host of the ring
-whose name comes first. If it does not do so in time, the second one does.
-`dynamo.kernel.ring.layout.layout` explains the steps and what each one needs.
+`dynamo.kernel.ring.layout.layout` describes the stages of a change.
 """
 
 from __future__ import annotations
@@ -59,22 +56,20 @@ from dynamo.runtime.worker_threads import Run
 TICK_S = 0.5
 """Seconds between two checks whether there is something to propose."""
 REST_S = 10.0
-"""The same for a further member of a host, which proposes nothing, while the ring is at rest."""
+"""Replaces `TICK_S` on secondary processes while the ring is stable."""
 LATE_S = 3.0
-"""Seconds that the last ballot for a change may take. If it takes longer, this process was stopped
-meanwhile."""
+"""If a proposal overruns its deadline by this much, the process was paused and abandons it."""
 TRY_S = 3.0
-"""Seconds for which a node tries to get a layout decided that no client has asked for."""
+"""Timeout of a layout proposal that the node makes on its own initiative."""
 ASK_S, ASK_MAX_S = 1.0, 10.0
-"""If several nodes join at once, each waits this many seconds for each one before it by name,
-which may ask for all of them. The second value is the longest wait."""
+"""Delay per rank, and its maximum, by which concurrently joining nodes stagger their proposals."""
 YIELD_S = 3.0
-"""Seconds for which each member waits for each one before it by name to propose the next step."""
+"""Delay per rank by which hosts stagger their proposals for the next stage."""
 MAY_FOLLOW = (
     "Some members may have accepted this change, so it may still happen when the ring changes "
     "next. GET /v1/cluster shows the present state."
 )
-"""Ends the error of a change that was put to the vote."""
+"""Appended to an error if the failed change had reached the accept phase."""
 
 Make = Callable[[Layout], Layout | None]
 """A function that returns the layout to propose after the given one, or None if there is nothing
@@ -84,31 +79,31 @@ log = make_logger()
 
 
 class LayoutHost(ClusterView, ProgressHost, Protocol):
-    """The knowledge about the members that the layout service needs."""
+    """The membership interface that the layout service needs."""
 
     peers: PeerTable
     processes: HostMembers
 
     def may_take_part(self) -> bool:
-        """Return True if this node has an actor and has asked all live members."""
+        """Return True if this node has finished startup and may propose layouts."""
 
     def is_reached(self) -> bool:
         """Return True if a member has reached this node over TCP."""
 
     def complete_layout(self, layout: Layout) -> Layout:
-        """Return a decided layout with what members of an older release have dropped of it."""
+        """Restore the fields of a decided layout that an older release has dropped."""
 
     def invite_processes(self) -> None:
-        """Tell by gossip how many processes of this node's host may take part."""
+        """Announce by gossip how many of this host's processes may join."""
 
     def update_description(self, **changes: Any) -> None:
         """Change what this node publishes about itself by gossip."""
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
-        """React to a new layout of this node.
+        """Called after this node adopts a layout.
 
-        `out` is True if this node has left the ring for good. `has_handed_over` is True if the
-        others surely have all its data then.
+        `out` means that the node has left the ring, and `has_handed_over` that its data is
+        confirmed to be on other members.
         """
 
 
@@ -119,14 +114,13 @@ class LayoutService:
     """
 
     _heard: int = 0
-    """The latest layout version that another member has said to use."""
+    """The highest layout version reported by another member."""
 
     _storing_since: float | None = None
-    """Time since which this node has tried in vain to store a later layout, or None."""
+    """When this node began trying to persist a newer layout, or None."""
 
     _is_replacement: bool = False
-    """True if this process began with an empty disk, while the ring was losing a dead member of its
-    name."""
+    """True if this process started empty while a dead member of its name was being removed."""
 
     def __init__(
         self,
@@ -149,8 +143,7 @@ class LayoutService:
         self._proposer = Proposer(host, self.progress, clock)
         self.rings = RingCache(empty_ring, in_thread)
         self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
-        """Random values for a cluster that this node may found: its birth and the key its members
-        share."""
+        """The lineage id and shared key to use if this node bootstraps a cluster."""
         self._synced_for: tuple[RingMember, ...] = ()
         """The members of the last second ring for which this node pulled all data it needs."""
         self._ready_since: tuple[int, float] = (0, 0.0)
@@ -173,8 +166,8 @@ class LayoutService:
         """
         self._take(layout_store.layout)
         self._own_decision = decided_alone(me.name, layout_store.layout, layout_store.last_vote)
-        """A layout that this node has decided by its vote alone, and was killed before it used it.
-        The other members may use it since. None if there is no such layout."""
+        """A layout decided by this node's vote alone but not applied before a crash, or None. Other
+        members may already use it."""
         self.acked_version = layout_store.layout.version
         """The acked layout: the latest version that all requests in progress here use."""
 
@@ -185,11 +178,9 @@ class LayoutService:
 
     @property
     def may_be_asked_early(self) -> bool:
-        """True if other members may read by the pending ring already, and this node does not have
-        all its data for it.
+        """True if peers may already read from the pending ring while this node lacks data for it.
 
-        The reads switch without a member that is down. When it is back, others may ask it before it
-        has stored the new layout.
+        That happens if reads switched while this node was down.
         """
         layout = self.layout
         is_pending = layout.stage == "coming" and self.synced < layout.version
@@ -197,11 +188,9 @@ class LayoutService:
 
     @property
     def is_stuck(self) -> bool:
-        """True if this node's disk has refused a later layout for seconds, or hangs."""
+        """True if this node has been unable to persist a newer layout for several seconds."""
         since = self._storing_since
         return since is not None and self._clock.seconds() - since > FOLLOW_S
-
-    # Start and stop.
 
     def start(self) -> None:
         """Start to check regularly whether there is something to propose."""
@@ -218,7 +207,7 @@ class LayoutService:
             self._poked = True
             self._timer.reset(0)
 
-    # Messages and news from other members.
+    # Messages from other members.
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each message about layouts, for `LocalReplica.handlers`."""
@@ -259,8 +248,7 @@ class LayoutService:
         self._fetching = False
 
     async def fetch(self, replica: Replica) -> None:
-        """Ask a peer for its layout, and take it over if it is later. Raises the errors of the
-        request."""
+        """Fetch a peer's layout and adopt it if it is newer."""
         reply = await replica.call(LayoutRead())
         await self.adopt(reply.layout)
 
@@ -288,8 +276,7 @@ class LayoutService:
             self._synced_for = ()  # Another change of the ring may come to the same members.
         out = same and old.knows(me) and not layout.knows(me)
         try:
-            # A node in the layout that has no actor has lost its disk, and its earlier votes with
-            # it. So has a node that has founded another cluster since.
+            # A member without an actor id, or from another lineage, has lost its earlier votes.
             is_new = not self._layout_store.node_state.actor or (old.version > 0 and not same)
             forgot = is_new and layout.knows(me)
             self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
@@ -306,11 +293,10 @@ class LayoutService:
             self.check_soon()
 
     def _is_prepared_for(self, layout: Layout) -> bool:
-        """Return True if this node holds all data that it owns by a later layout.
+        """Return True if this node already holds all data that it owns under a newer layout.
 
-        If not, it was probably down while the ring changed. The ring may have changed twice and be
-        the same again, which takes at least three layouts. In between, other members stored files
-        that this node owns now.
+        After three or more versions the ring may have changed and changed back, so equal members
+        prove nothing.
         """
         old = self.layout
         if {member.name for member in layout.members} == {self.me.name}:
@@ -335,24 +321,20 @@ class LayoutService:
         return self.progress.synced_layout(name)
 
     def is_awaited(self, name: str) -> bool:
-        """Return True if a change waits for a member, because it is up and can follow."""
         return self.progress.is_awaited(self.layout, name)
 
     def missing_members(self) -> list[str]:
-        """Return the members that are down or blocked, and without which a change cannot go on."""
         return self.progress.missing_members(self.layout)
 
     def waits_for(self) -> list[str]:
-        """Return sentences that say why the next step of a change is not taken yet."""
         return self.progress.waits_for(self.layout)
 
     async def propose(self, make: Make, patience: float) -> Layout:
-        """Get the layout decided that `make` returns for the present one. Return the layout then
-        in force.
+        """Reach consensus on `make(current layout)`, and return the layout then in force.
 
-        `make` returns None if there is nothing to do, and it may raise. Raises `NotReady` if too
-        few members agree within `patience` seconds, or if a live member still uses an earlier
-        layout. If the change may happen later nevertheless, the text of the error says so.
+        `make` returns None if there is nothing to do. Raises `NotReady` if there is no majority
+        within `patience` seconds, or a live member lags behind. The error says if the change may
+        still take effect.
         """
         voted_on = 0
 
@@ -450,7 +432,7 @@ class LayoutService:
 
     @property
     def _is_at_rest(self) -> bool:
-        """True if the ring has this node and does not change, and all members know that."""
+        """True if this node is in a stable ring that all live members have acknowledged."""
         layout = self.layout
         is_known = self.min_layout == self.acked_version == layout.version
         return is_known and layout.stage == "steady" and layout.in_ring(self.me.name)
@@ -511,15 +493,12 @@ class LayoutService:
         return lambda base: self._next_step(base, layout.version)
 
     def _found_cluster(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
-        # If two clusters meet that were founded separately, the one with more founders counts.
+        # If two separately bootstrapped clusters meet, the one that began with more hosts wins.
         birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._birth
         return None if base.version else base.found_cluster(founders, birth, self._key)
 
     def _next_step(self, base: Layout, version: int) -> Layout | None:
-        """Return the next step of a change, or None if a member is not ready for it.
-
-        A member that was down may be back since the last look.
-        """
+        """Return the layout for the next stage, or None if a member is no longer ready for it."""
         if base.version != version or not self.progress.can_advance(base):
             return None
         return base.switch_reads() if base.stage == "coming" else base.finish()
@@ -536,15 +515,15 @@ class LayoutService:
         return base.change(members, lost=processes.lost_members())
 
     def _without_lost(self, base: Layout, version: int) -> Layout | None:
-        """Return the layout that waits no longer for disks that were lost while they left."""
+        """Return a layout that stops waiting for disks that failed while they were being
+        drained."""
         lost = self._host.processes.lost_members()
         return base.change(base.next_members, lost=lost) if base.version == version else None
 
     def _may_ask_now(self, layout: Layout) -> bool:
-        """Return True if this node may ask now to join the ring.
+        """Return True if it is this node's turn to propose its join.
 
-        If several nodes join at once, the first by name asks for all of them. It waits a while
-        before, so that it can hear of the others. The next ones wait longer, in case the first one
+        Of several joining nodes, the first by name proposes for all. The others wait in case it
         fails.
         """
         now, rank = self._clock.seconds(), 0
@@ -556,8 +535,7 @@ class LayoutService:
         return now >= self._asks_since[1] + min(ASK_S * rank, ASK_MAX_S)
 
     def _is_next_proposer(self) -> bool:
-        """Return True if this node has to take the next step, because no live member before it by
-        name did."""
+        """Return True if it is this host's turn, by name order, to propose the next stage."""
         now, version = self._clock.seconds(), self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
@@ -584,6 +562,6 @@ class LayoutService:
             self._busy = False
 
     def _proposed(self, result: Any) -> Any:
-        if self._storing_since is None:  # With a full disk, the next try would fail at once too.
+        if self._storing_since is None:  # With a full disk, an immediate retry would fail too.
             self.check_soon()
         return result
