@@ -1,4 +1,4 @@
-"""The routes that set the code of a bucket, and show what it saves and where fragments lie."""
+"""REST routes for a bucket's erasure coding scheme, its space savings and fragment locations."""
 
 from __future__ import annotations
 
@@ -57,16 +57,16 @@ _TOO_OLD = Refused("members_too_old", "A member runs a release that knows no cod
 
 
 class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
-    """The code of a bucket. What is left out stays as it is."""
+    """A change to a bucket's erasure coding. Omitted fields keep their values."""
 
     code: Annotated[str, Meta(description='a code such as "4+2", or "off"')] | UnsetType = UNSET
-    """K+M: K data fragments, and M for parity. `off` brings full copies back."""
+    """K+M: K data and M parity fragments. `off` converts files back to replicas."""
 
     after_s: Annotated[int, Meta(ge=0, le=AFTER_S_MAX, description="seconds")] | UnsetType = UNSET
-    """The age from which a file is coded. At first it is an hour."""
+    """The age at which a file is erasure-coded. The default is one hour."""
 
     force: bool = False
-    """True to take a code that survives less than the copies do, or with which a disk fills."""
+    """Accept a scheme that tolerates fewer failures than replication, or would fill a disk."""
 
     def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
         """Return the new setting. Raises `BadRequest`."""
@@ -81,43 +81,42 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Code(msgspec.Struct):
-    """The code of a bucket, and what it does on this cluster. Sizes concern files above 1 MiB."""
+    """A bucket's erasure coding scheme and its effect. Sizes cover files above 1 MiB."""
 
     bucket: str
     code: str
-    """The code that the bucket asks for, or `off`."""
+    """The configured scheme, or `off`."""
 
     after_s: int
     in_use: str
-    """The code that the machines and zones allow now. `off` stands for full copies."""
+    """The effective scheme, limited by the number of nodes and zones. `off` means replication."""
 
     machines: int
-    """The machines in the ring. The code that is asked for needs K+M."""
+    """The number of nodes in the ring. The configured scheme needs K+M."""
 
     survives: int
-    """The machines that a large file can lose, with the code in use."""
+    """The node failures that a large file survives with the effective scheme."""
 
     disk_per_byte: float
-    """The room that each byte of a very large file takes, with the code in use."""
+    """Raw bytes stored per byte of a very large file with the effective scheme."""
 
     copies: int
-    """The full copies that a file has without a code."""
+    """The number of replicas without erasure coding."""
 
     needs_force: bool
-    """True if the code that is asked for survives fewer nodes or zones than full copies."""
+    """True if the configured scheme tolerates fewer node or zone failures than replication."""
 
     says: str
-    """Sentences that say what large files take and survive."""
+    """A readable summary of storage overhead and fault tolerance."""
 
     coded_bytes: int = 0
-    """The size of the files that lie in fragments."""
+    """The logical size of the erasure-coded files."""
 
     waiting_bytes: int = 0
-    """The size of the large files that still have full copies, such as the young ones."""
+    """The logical size of the large files that are still replicated."""
 
     saved_bytes: int = 0
-    """The disk space that replicas of the coded files would take, less what all fragments take now.
-    It is negative if the fragments take more."""
+    """Disk space saved compared with replication. Negative if the fragments take more."""
 
     saved_exact: bool = True
     """False if `saved_bytes` is an estimate, for example from a sample of a large bucket."""
@@ -126,17 +125,17 @@ class _Code(msgspec.Struct):
     """False if members did not answer, or have not counted all their files yet."""
 
     busy: bool = False
-    """True while members check, make or move fragments."""
+    """True while members check, build or move fragments."""
 
     checking: bool = False
-    """True until each coded file is known to have its fragments on the holders that are up."""
+    """True until all fragments are confirmed on the holders that are up."""
 
     waits_for: str = ""
-    """The reason why some of that work cannot be done now."""
+    """Why encoding, rebuilding or moving is blocked. Empty if it is not."""
 
 
 class _Codes(msgspec.Struct):
-    """The buckets that have a code, or had one."""
+    """The buckets that use or have used erasure coding."""
 
     buckets: list[_Code]
 
@@ -150,28 +149,28 @@ class _Fragment(msgspec.Struct):
 
     k: int
     index: int
-    """Fragments below `k` are data, and the others parity. With k = 1, each is a full copy."""
+    """Indexes below `k` are data, and the others parity. With k = 1, each fragment is a replica."""
 
     state: Literal["there", "missing", "damaged", "away", "moving"]
-    """`away` if the member did not answer. `moving` if it is freed when the holders have theirs."""
+    """`away`: the member did not respond. `moving`: to be deleted once the new holders confirm."""
 
 
 class _CodedVersion(msgspec.Struct):
-    """A large version of a file."""
+    """A version of a file that is large enough for erasure coding."""
 
     id: str
     coded: bool
-    """True if an owner has freed its full copy."""
+    """True if at least one owner has freed its replica."""
 
     copies: list[str]
-    """The members that still have a full copy."""
+    """The members that still store a replica."""
 
     fragments: list[_Fragment]
     spare: int = 0
-    """The members that its content can lose now. It is negative if it cannot be read."""
+    """Further member failures that the content survives. Negative if it is unreadable."""
 
     says: str = ""
-    """Sentences that say how the version lies. Empty if no code concerns it."""
+    """A readable summary of how the version is stored. Empty without erasure coding."""
 
 
 class _Fragments(msgspec.Struct):
@@ -179,7 +178,7 @@ class _Fragments(msgspec.Struct):
 
     in_use: str
     versions: list[_CodedVersion]
-    """Several if the file has siblings, and none if it is small or does not exist."""
+    """One entry per sibling. Empty if the file is small or does not exist."""
 
 
 @attrs.define(eq=False)
@@ -195,7 +194,7 @@ class CodesApi:
     @app.route("/v1/codes", methods=["GET"])
     @describe("Buckets", needs="any key", answers={200: _Codes})
     async def list_codes(self, request: Request) -> Answer:
-        """Get the code of each bucket that has one, and what it saves."""
+        """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
         buckets = list(filter(rights_of(request).sees, buckets))
@@ -204,7 +203,7 @@ class CodesApi:
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
     @describe("Buckets", needs="see bucket", query=_TRIAL, answers={200: _Code})
     async def get_code(self, request: Request, bucket: str) -> Answer:
-        """Get the erasure code of a bucket, or what another one would do."""
+        """Get a bucket's erasure coding scheme, or preview another scheme."""
         given = read_query(request, _TRIAL)
         found = await self.coordinator.find_bucket(decode_bucket(bucket))
         if "code" not in given:
@@ -225,7 +224,7 @@ class CodesApi:
         errors=(_LESS_SAFE, _NO_ROOM, _TOO_OLD, Replaced, SettingsFull),
     )
     async def set_code(self, request: Request, bucket: str) -> Answer:
-        """Set the erasure code of a bucket. Its large files are coded in the background."""
+        """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
         name, protocol = decode_bucket(bucket), self.plans.view.protocol
         change = await read_json(request, _CodeChange, code="bad_code", what="code")
         found = await self.coordinator.find_bucket(name)
@@ -278,7 +277,8 @@ class CodesApi:
         return self.plans.make(replace(bucket, properties=properties))
 
     async def _require_safe(self, plan: CodePlan) -> None:
-        """Raise `Refused` if a new plan survives less than full copies, or would fill a disk."""
+        """Raise `Refused` if a plan is less fault-tolerant than replication, or would fill a
+        disk."""
         if plan.is_less_safe:
             why = f"{describe_risk(plan)} If that is what you want, ask again with force."
             raise Refused(_LESS_SAFE.code, why)
@@ -342,7 +342,7 @@ def _versions_json(
         held = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
         shown.spare = count_spare([(k, index) for _, k, index in held], len(shown.copies))
         location = located[content]
-        if replies.keys() <= location.holdings.keys():  # Release 0.4.0 tells only of its rows.
+        if replies.keys() <= location.holdings.keys():  # Release 0.4.0 reports only rows.
             shown.spare = location.spare
         shown.says = describe_file(plan, shown.spare, [k for _, k, _ in held], is_coded=shown.coded)
         for name, index in plan.holders(key).items() if held or shown.coded else ():

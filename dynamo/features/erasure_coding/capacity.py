@@ -24,7 +24,7 @@ from dynamo.text.phrases import spoken_size
 
 @attrs.define(eq=False)
 class ConversionCapacity:
-    """The space checks of one member. `bodies` knows the length of a chunk."""
+    """Checks this member's free space before a conversion. `bodies` supplies the chunk size."""
 
     plans: Plans
     builder: Builder
@@ -32,10 +32,10 @@ class ConversionCapacity:
     bodies: BodyTransfer
 
     async def why_too_large(self, plan: CodePlan, old_rows: list[bytes]) -> str:
-        """Return why a file with these fragments here must keep its scheme for now, or "".
+        """Return why the fragments in `old_rows` cannot be converted to `plan` yet, or "".
 
-        A smaller ring lowers k, which makes every fragment larger. Nobody has asked for that, so it
-        begins only if the fragments of all such buckets fit in the end.
+        A smaller ring lowers k, which enlarges every fragment. This automatic conversion starts
+        only if the result fits for all affected buckets.
         """
         grows = any(fragment_rows.split_row(row)[1] > plan.k for row in old_rows)
         if not grows or plan.k == plan.setting.k:
@@ -60,24 +60,24 @@ class ConversionCapacity:
         )
 
     def has_ample_space(self, fragment: Fragment, free: int | None) -> bool:
-        """Return True if a build leaves as much of `free` as all builds in progress take.
+        """Return True if this build and those in progress need at most half the free space.
 
-        The rest is kept for conversions in turn
-        (`dynamo.features.erasure_coding.low_space_conversion`).
+        The other half is left for `low_space_conversion`.
         """
         return free is None or 2 * self._bytes_with(fragment.stripes) <= free
 
     async def plan_turn(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
-        """Return whether a fragment fits at all, and whether it may use the reserve."""
+        """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
         look = partial(self._look, plan, fragment)
         chunks, free, uses_reserve = await self.plans.records.preloader.call(look)
         fits = free is None or self._bytes_with(chunks) <= free
         return fits and not self.builder.was_refused(uses_reserve=uses_reserve), uses_reserve
 
     def _look(self, plan: CodePlan, new: Fragment) -> tuple[int, int | None, bool]:
-        """Return the chunks to write, the space for them, and True if that includes the reserve.
+        """Return the number of chunks to write, the free bytes, and whether these include the
+        reserve.
 
-        It does if this disk gets at least as much back, from a replica or an old fragment.
+        The reserve may be used if the conversion frees at least as much on this disk.
         """
         records = self.plans.records
         view = records.engine.view()
@@ -85,10 +85,10 @@ class ConversionCapacity:
         old = [fragment_rows.split_row(row)[1] for row in fragment_rows.rows_under(view, prefix)]
         record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, new.key).record
         is_repaid = any(k <= new.k for k in old) or new.chunks in record.chunk_lists()
-        present = sum(map(records.chunks.has, new.own_chunks[:-1]))  # The last stripe may be cut.
+        present = sum(map(records.chunks.has, new.own_chunks[:-1]))  # The tail may be split.
         return new.stripes - present, records.chunks.free_bytes(uses_reserve=is_repaid), is_repaid
 
     def _bytes_with(self, chunks: int) -> int:
-        """Return the most that so many chunks and the rest of the builds in progress can take."""
+        """Return an upper bound on the bytes needed for `chunks` and all builds in progress."""
         left = sum(b.fragment.stripes - len(b.made) for b in self.builder.builds.values())
         return (chunks + left) * self.bodies.chunk_bytes

@@ -1,4 +1,4 @@
-"""Tells other members which chunks and fragments of a key this one has."""
+"""Answers peers' queries for the chunks and fragments that this member stores of a key."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 WINDOW = 256
-"""Chunks of a file that one reply describes, besides those of the stripe before them."""
+"""How many chunks after the requested one a `FoundReply` covers."""
 
 
 class RowKeeper(Protocol):
-    """The task that mends rows: `dynamo.features.erasure_coding.rebalance.FragmentMoving`."""
+    """Repairs corrupt fragment rows. `FragmentMoving` implements it."""
 
     def look_at(self, bucket_id: bytes, row: bytes) -> None: ...
 
 
 @attrs.define(eq=False)
 class Finder:
-    """The handlers of `FindChunks` and `ListFragments`. Another thread reads the rows."""
+    """Handles `FindChunks` and `ListFragments`, reading on a worker thread."""
 
     view: ClusterView
     records: RecordStore
@@ -81,10 +81,7 @@ class Finder:
 
 
 def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) -> Iterator[Fragment]:
-    """Yield the fragments of a key on this disk, and add its corrupt rows to `corrupt`.
-
-    A full copy counts as a fragment with k = 1.
-    """
+    """Yield a key's local fragments (k = 1 for replicas). Append corrupt rows to `corrupt`."""
     for table in record_rows.TABLES:
         for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)

@@ -1,4 +1,4 @@
-"""The options, tables and sentences about codes that several verbs of the command share."""
+"""Erasure coding options and output shared by several subcommands."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dynamo.text.quantities import read_duration
 Json = Mapping[str, Any]
 
 ROWS_MAX = 10
-"""Buckets that are listed unless all are wanted."""
+"""The number of buckets listed without `--all`."""
 
 _STATES = {
     "there": "has it",
@@ -40,7 +40,7 @@ def _read_age(text: str) -> int:
 
 
 def with_code(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the options for the code of a bucket."""
+    """Add the erasure coding options to a subcommand."""
     for option in (
         click.option(
             "--force",
@@ -66,7 +66,7 @@ def with_code(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def take_code(options: dict[str, Any]) -> dict[str, Any]:
-    """Take the options of `with_code` out of `options`, and return the change that they ask for."""
+    """Remove the erasure coding options from `options`, and return them as a request body."""
     code, after, force = (options.pop(name) for name in ("code", "code_after", "force"))
     if force and code is None:
         raise click.UsageError("--force only goes with --code.")
@@ -75,7 +75,7 @@ def take_code(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> NodeAnswer:
-    """Change the code of the bucket at `path`. `done` says what the verb has changed before."""
+    """Set the scheme of the bucket at `path`. `done` prefixes errors with earlier changes."""
     try:
         return client.ask("PUT", f"{path}/code", body=change)
     except Failure as failure:
@@ -87,19 +87,19 @@ def set_code(client: NodeClient, path: str, change: Json, done: str = "") -> Nod
 
 
 def ask_codes(client: NodeClient) -> list[Json]:
-    """Return the buckets that have or had a code. Earlier releases know none."""
+    """Fetch the buckets that use or have used erasure coding. Empty before release 0.4."""
     answer = client.ask("GET", "/v1/codes", accept=(404,))
     return list(answer.json()["buckets"]) if answer.status == 200 else []
 
 
 def code_name(code: Json) -> str:
-    """Return the code that is asked for, and the one in use if it differs."""
+    """Format the configured scheme, and the effective one if it differs."""
     asked, in_use = str(code["code"]), code["in_use"]
     return asked if asked == in_use else f"{asked}, for now {in_use}"
 
 
 def code_sentences(code: Json) -> Iterator[str]:
-    """Yield what a bucket's code does, and how far it is."""
+    """Yield sentences on the effect and progress of a bucket's erasure coding."""
     yield code["says"]
     if code["in_use"] != "off":
         when = f"when they are {span(code['after_s'])} old" if code["after_s"] else "at once"
@@ -111,7 +111,7 @@ def code_sentences(code: Json) -> Iterator[str]:
 
 
 def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
-    """Print a table of the buckets with a code, the largest first."""
+    """Print a table of the erasure-coded buckets, largest first."""
     wanted = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
     wanted.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
     shown = wanted if everything else wanted[:ROWS_MAX]
@@ -125,7 +125,7 @@ def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
 
 
 def code_facts(code: Json) -> list[tuple[str, str]]:
-    """Return the code of a bucket and its bytes, each with a name."""
+    """Return (label, value) pairs for a bucket's scheme and sizes."""
     return [("code", code_name(code)), *(_sizes(code).items() if code["in_use"] != "off" else ())]
 
 
@@ -142,7 +142,7 @@ def _sizes(code: Json) -> dict[str, str]:
 
 
 def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
-    """Return a sentence if coded files may still lack fragments, or ""."""
+    """Return a message if erasure-coded files may still lack fragments, or ""."""
     if not (unchecked := [code for code in codes if code["checking"]]):
         return ""
     buckets = names([code["bucket"] for code in unchecked])
@@ -151,7 +151,7 @@ def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> 
 
 
 def print_fragments(versions: Sequence[Json]) -> None:
-    """Print how the large versions of a file lie, each with a table of its fragments."""
+    """Print a summary and a table of fragments for each large version of a file."""
     for version in versions:
         if version["says"]:
             print_text(version["says"], start=f"{version['id']}: " if len(versions) > 1 else "")

@@ -1,6 +1,6 @@
-"""Frees the full copies of large files that are old enough, when all their fragments are safe.
+"""Converts large files from replicas to fragments once they are old enough.
 
-Each owner does so for itself. Its walks also count the bytes that are coded and that wait.
+Each owner frees its own replica after all holders have confirmed their fragments.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ from dynamo.text.phrases import spoken_names
 
 @attrs.define(eq=False, slots=False)
 class Coding(Walker):
-    """The task that turns this member's copies into coded versions."""
+    """The task that erasure-codes this member's replicas, and counts encoded and waiting bytes."""
 
     name = "coding"
 
     agreed_clock: AgreedClock
     totals: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
-    """The bytes `coded`, `stored` and `waiting` of each bucket that was walked to its end."""
+    """The `coded`, `stored` and `waiting` bytes of each completely scanned bucket."""
 
     _counted: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
-    """The same for the keys that the present walk has passed."""
+    """Partial totals of the scans in progress."""
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
-        """Count a commit of an owned record, and note when its versions are due."""
+        """Update the totals for a committed record, and schedule its versions for encoding."""
         walk, after = self.walks.get(plan.bucket_id), large_versions(key, new)
         if walk is None:
             return
@@ -66,7 +66,7 @@ class Coding(Walker):
         self._note(plan, key, after)
 
     def walks_first(self) -> bool:
-        return True  # Operators want to know how much waits.
+        return True  # The status needs the totals early.
 
     def begin_walk(self, walk: Walk) -> None:
         super().begin_walk(walk)
@@ -79,7 +79,7 @@ class Coding(Walker):
     async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
         records, plan = self.plans.records, walk.plan
         await records.load_range(plan.bucket_id, start, PAGE_ROWS)
-        # As a job, the page has its place among the commits that `record_changed` counts.
+        # Reading in a commit job orders the page with the changes that `record_changed` counts.
         found, following = await records.submit(
             lambda txn, _: read_page(txn, plan.bucket_id, start), frees_space=True
         )
@@ -113,14 +113,14 @@ class Coding(Walker):
         return verdicts | await self._code(plan, due)
 
     def _hindrance(self, plan: CodePlan, key: bytes) -> Verdict | None:
-        """Return a verdict if the copy of a key could not be freed now, whatever holders say."""
+        """Return a verdict if a holder is down or joining, so that no replica can be freed."""
         holders = plan.holders(key)
         if away := self.plans.away(holders):
             return wait_for(away)
         return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
 
     async def _code(self, plan: CodePlan, due: list[tuple[bytes, Version]]) -> dict[bytes, Verdict]:
-        """Have the fragments of these versions made, and free the copies of those that are kept."""
+        """Have the holders build these versions' fragments, and free the confirmed replicas."""
         files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due]
         verdicts: dict[bytes, list[Verdict]] = {}
         kept: dict[bytes, list[str]] = {}
@@ -131,7 +131,7 @@ class Coding(Walker):
             if verdict.word == "kept":
                 kept.setdefault(key, []).append(version.id)
         if not self.plans.are_current(plan.bucket_id, plan.terms):
-            return {}  # A walk under the new terms finds them again.
+            return {}  # The placement change triggers a scan, which finds them again.
         if kept:
             job = partial(_mark_all, plan.bucket_id, kept)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
@@ -139,7 +139,7 @@ class Coding(Walker):
         return {key: worst(each) for key, each in verdicts.items()}
 
     def _note(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
-        """Put a key on the agenda for the time when the first of its full copies is old enough."""
+        """Queue a key for the time when its oldest replicated version is due for encoding."""
         due_ms = [_due_ms(plan, version) for version in versions if not version.coded]
         if due_ms and plan.k > 1:
             left_s = (min(due_ms) + 1 - self.agreed_clock.wall_ms()) / 1000

@@ -1,4 +1,4 @@
-"""The place from which downloads and copies get the chunks of a file in a bucket with a code."""
+"""Chunk sources for downloads and server-side copies from erasure-coded buckets."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from dynamo.runtime.outcomes import all_results
 
 @attrs.define(eq=False)
 class CodedDownloads:
-    """The coordinator's `CodedFiles`."""
+    """Chooses replicas or fragments as a download's source. Implements `CodedFiles`."""
 
     readers: Readers
     recent: RecentChunks | None = None
     is_in_place: Callable[[CodePlan], bool] = lambda plan: False
-    """Returns True if no fragment here has to move. Then those of others likely have not either."""
+    """Returns True if no local fragment is misplaced, which suggests that none is elsewhere."""
 
     def origin(
         self, record_id: RecordId, version: Version, copies: ChunkOrigin
@@ -52,28 +52,28 @@ class CodedDownloads:
 
 @attrs.frozen
 class _CutSearch:
-    """Finds out if the last stripe of a file is cut."""
+    """Looks up whether a file's last stripe is split (`rules.tail_split`)."""
 
     reader: FragmentReader
     holder: str | None
-    """The one member to ask. None while the fragments may be of different codes."""
+    """The only member to query, or None while fragments of several schemes may exist."""
 
     async def find(self, digest: bytes) -> list[Cut]:
-        """Return the cuts of the file with this chunk."""
+        """Return the tail splits of the file that contains this chunk."""
         await self.reader.find_cuts(digest, self.holder)
         return list(self.reader.cuts)
 
 
 @attrs.define(eq=False)
 class _Copies:
-    """Full copies. Their owners may have freed them since the record was read."""
+    """Reads replicas, and falls back to fragments if the file has been encoded meanwhile."""
 
     copies: ChunkOrigin
-    """Asks all members by the chunk's name. They may keep it for this download alone."""
+    """Fetches by digest from any member, which also finds chunks that only a lease retains."""
 
     reader: FragmentReader
     cuts: _CutSearch | None
-    """None if the file cannot be cut."""
+    """None if the file cannot have a tail split."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
         with suppress(MissingChunks):
@@ -95,13 +95,13 @@ class _Copies:
 
 @attrs.define(eq=False)
 class _Fragments(_Copies):
-    """Fragments. While each chunk is where the plan has it, a download costs no search."""
+    """Reads directly from the planned holders, and searches other members only after a miss."""
 
     holders: Sequence[str]
     """The holders of the data fragments, by index."""
 
     last_stripe: int
-    """About the number of the chunk with which the last stripe begins."""
+    """The approximate index of the first chunk in the last stripe."""
 
     _is_astray: bool = False
 
@@ -117,7 +117,7 @@ class _Fragments(_Copies):
         return await self.copies.fetch_whole(digest)
 
     async def _ask_holders(self, span: ChunkSpan) -> bytes | None:
-        """Return a span from where the plan has it, or None."""
+        """Read a span from its planned holders. Return None on failure."""
         is_last = span.number >= self.last_stripe
         for cut in await self.cuts.find(span.digest) if self.cuts and is_last else ():
             if span.digest in cut.chunks:

@@ -1,4 +1,4 @@
-"""Gathers the facts for forecasts of changes, and of the room."""
+"""Collects the erasure coding inputs for ring change plans and capacity forecasts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dynamo.runtime.worker_threads import Run
 
 @attrs.define(eq=False)
 class Forecasts(CodeForecasts):
-    """The forecasts of one node. `in_thread` runs a long computation."""
+    """Builds forecasts from the current cluster status."""
 
     status: CodeStatus
     in_thread: Run
@@ -29,14 +29,14 @@ class Forecasts(CodeForecasts):
             return None
         totals = await self.status.totals(plans)
         grades = (await self.redundancy.survey()).coded_buckets
-        # A bucket that is only unverified may be readable, so it counts as having nothing to spare.
+        # An unverified bucket may still be readable, so assume zero redundancy rather than loss.
         verified = {
             i: g.spare if g.state == "unavailable" else max(g.spare, 0) for i, g in grades.items()
         }
         sizes, owned = {}, Counter[str]()
         for plan in plans:
             total = totals[plan.bucket_id]
-            if total.coded or not total.is_exact:  # A silent member may know of coded files.
+            if total.coded or not total.is_exact:  # An unresponsive member may own some.
                 sizes[plan] = total.coded
             owned.update(total.owned)
         free = {

@@ -1,8 +1,7 @@
-"""Makes the fragments of this member, a slice at a time.
+"""Builds this member's fragments in short time slices.
 
-A fragment may have hundreds of gigabytes. Its build goes on only while somebody asks for it, so the
-pauses of the asker's task hold here too. Until its row is stored, its chunks are kept like those of
-an upload.
+A build advances only while a peer requests it, so the peer's throttling applies here too. Its
+chunks are pinned like an upload's until the fragment row is committed.
 """
 
 from __future__ import annotations
@@ -31,43 +30,43 @@ from dynamo.runtime.outcomes import all_results
 
 BUILDS_AT_ONCE = 4
 STRIPES_AT_ONCE = 4
-"""Stripes on which a build works at the same time."""
+"""Stripes that one build processes concurrently."""
 
 BUILDS_MAX = 256
-"""Builds that a member keeps in memory. Further files have to wait."""
+"""The limit on unfinished builds. Further files are retried later."""
 
 IDLE_S = 60.0
-"""Seconds after which a build is given up if nobody has asked for it."""
+"""Seconds without a request after which a build is aborted."""
 
 FULL_S = 10.0
-"""Seconds for which no build begins after the disk was full."""
+"""Seconds for which new builds are rejected after a disk-full error."""
 
 
 @attrs.define(eq=False)
 class Build:
-    """A fragment that is being made."""
+    """A fragment under construction."""
 
     plan: CodePlan
     row: bytes
     fragment: Fragment
-    """It still lacks its parity and its cut."""
+    """The target fragment, still without parity digests and tail split."""
 
     reader: FragmentReader
     upload: bytes
-    """The name under which its chunks are kept."""
+    """The upload id that pins the written chunks."""
 
     uses_reserve: bool = False
-    """True if it may use reserved space, because older data on this disk is freed for it."""
+    """True if the build may use the disk reserve, because it replaces data on this disk."""
 
     asked_at: float = 0.0
     made: list[Made] = attrs.field(factory=list)
-    """The stripes that are done, without their bytes."""
+    """The finished stripes, without their data."""
 
     written: list[bytes] = attrs.field(factory=list)
-    """The chunks that are kept for it."""
+    """The digests of the pinned chunks."""
 
     error: DynamoError | None = None
-    """The reason why its last slice has failed."""
+    """The error of the last time slice."""
 
     is_over: bool = False
     is_stored: bool = False
@@ -75,35 +74,34 @@ class Build:
 
     @property
     def is_complete(self) -> bool:
-        """Return True if all its chunks are made."""
         return len(self.made) >= self.fragment.stripes
 
 
 @attrs.define(eq=False)
 class Builder:
-    """The builds of one member."""
+    """Runs this member's fragment builds."""
 
     readers: Readers
     stripes: Stripes
     records: RecordStore
     local: LocalReplica
     builds: dict[bytes, Build] = attrs.field(factory=dict)
-    """By the row of the fragment."""
+    """Unfinished builds by fragment row key."""
 
     watchers: list[Callable[[Build], None]] = attrs.field(factory=list)
-    """Called with each build whose row is stored."""
+    """Called when a build's row has been committed."""
 
     built: int = 0
     is_full: bool = False
-    """True from a fragment that had no room until the next one is stored."""
+    """Set by a disk-full error, and cleared when a fragment is stored."""
 
     _slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(BUILDS_AT_ONCE))
     _begun: int = 0
     _full_until: dict[bool, float] = attrs.field(factory=dict)
-    """Until when no build begins, with and without use of the reserve."""
+    """When builds may start again, keyed by `uses_reserve`."""
 
     def was_refused(self, *, uses_reserve: bool) -> bool:
-        """Return True if the disk has refused such a build lately, for example under a quota."""
+        """Return True if such a build recently failed for lack of space, as under a quota."""
         return self.readers.clock.seconds() < self._full_until.get(uses_reserve, 0.0)
 
     def begin(
@@ -121,7 +119,7 @@ class Builder:
         return build
 
     async def advance(self, build: Build, until: float) -> None:
-        """Go on with a build until this time. It outlasts holders that do not answer."""
+        """Work on a build until the given time. Transient read errors preserve its progress."""
         clock = self.readers.clock
         build.asked_at = clock.seconds()
         async with build.turn, self._slots:
@@ -141,7 +139,7 @@ class Builder:
                 self._end(build)
 
     def drop_unwanted(self) -> None:
-        """Give up the builds that nobody asks for any more, and those for another holder."""
+        """Abort idle builds, and those whose fragment now belongs on another member."""
         oldest, plans = self.readers.clock.seconds() - IDLE_S, self.readers.plans
         for build in list(self.builds.values()):
             plan, each = plans.of(build.plan.bucket_id), build.fragment
@@ -154,7 +152,7 @@ class Builder:
         build.made += await all_results(self._make(build, number) for number in numbers)
 
     async def _make(self, build: Build, number: int) -> Made:
-        """Put the fragment's chunk of a stripe on this disk."""
+        """Compute or fetch the fragment's chunk of one stripe, and write it to disk."""
         view = self.readers.plans.view
         made = await self.stripes.make(build.reader, build.fragment, number)
         if made.data:
@@ -197,7 +195,7 @@ class Builder:
             watcher(build)
 
     def _end(self, build: Build) -> None:
-        """Forget a build, and free the chunks that it has made in vain."""
+        """Remove a build, and free its uncommitted chunks."""
         build.is_over = True
         if self.builds.get(build.row) is build:
             del self.builds[build.row]

@@ -1,14 +1,12 @@
-"""Frees the fragments of contents that no version has any more.
+"""Garbage-collects the fragments of deleted and overwritten files.
 
-It is not enough that the owners have dropped a version. One of them may lose its disk, a hint may
-bring the version back, or a late change of its tags. So the first owner asks all members the four
-questions that purge a tombstone (`dynamo.kernel.repair.purge_rounds`). It learns of such contents
-from its own commits, and from the holders.
+A version that the owners have dropped can still return through a hint, a late metadata update or a
+lost disk. The primary owner therefore runs the tombstone purge protocol with all members
+(`dynamo.kernel.repair.purge_rounds`). Candidates come from its own commits and from holders'
+reports. This continues during ring changes, which may need the space.
 
-This also works during a ring change, which may be waiting for the space.
-
-The fragments of a deleted bucket go when no member has a record of it left. Until then, a file may
-still be brought to a new bucket of that name (`dynamo.kernel.repair.isolated_files`).
+A deleted bucket's fragments stay until no member has any of its records, because a file may still
+move to a new bucket of the same name (`dynamo.kernel.repair.isolated_files`).
 """
 
 from __future__ import annotations
@@ -46,14 +44,14 @@ from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 BATCH = 128
-"""Contents in one round."""
+"""Candidates per purge round."""
 
 LOOK_S = 2.0
 
 
 @attrs.define(eq=False, slots=False)
 class Freeing(Task):
-    """The task that frees fragments for good, and the handlers of its requests."""
+    """The fragment garbage collection task and its request handlers."""
 
     name = "freeing"
     wakes_on = ("ring",)
@@ -62,8 +60,8 @@ class Freeing(Task):
     rounds: PurgeRounds
     responder: TombstoneResponder
     doubted: dict[Content, int] = attrs.field(factory=dict, init=False)
-    """The contents that this node has no version of, and whose fragments may still exist. Each has
-    the number of the last time that it was added."""
+    """Contents that no local version references, each with a sequence number that reveals whether
+    it was added again during a round."""
 
     freed: int = attrs.field(default=0, init=False)
     _added: int = attrs.field(default=0, init=False)
@@ -71,7 +69,7 @@ class Freeing(Task):
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
-        self.idle_s = LOOK_S  # Only a step may begin the long rest, and a new node makes none yet.
+        self.idle_s = LOOK_S  # Poll until the first step has seen the buckets.
         self.plans.watchers.append(self._stay_awake)
 
     def _stay_awake(self) -> None:
@@ -79,7 +77,6 @@ class Freeing(Task):
         self.wake()
 
     def progress(self) -> tuple[int, int]:
-        """Return the number of contents that were freed, and of those that wait."""
         return self.freed, len(self.doubted)
 
     def why_waiting(self) -> str:
@@ -96,17 +93,17 @@ class Freeing(Task):
         is_mixed = not self.plans.view.protocol.all_speak(FULL_CLUSTERS)
         return self.rounds.why_waiting(names, needs_steady_ring=is_mixed)
 
-    # The first owner.
+    # The leader's side.
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
-        """Note the contents that a commit has dropped."""
+        """Add the contents that a commit has dropped as purge candidates."""
         staying = [version.chunks for version in new.versions]
         for version in large_versions(key, old):
             if version.chunks not in staying and self._leads(plan.bucket_id, key):
                 self._doubt((plan.bucket_id, key, content_id(version.chunks)))
 
     async def take_names(self, op: NameFragments) -> YesReply:
-        """Note those of a holder's contents that this node has no version of."""
+        """Add a holder's reported contents as candidates, unless a local version uses them."""
         if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} knows another ring, or other buckets.")
         for content in await self._find_unnamed(list(op.contents)):
@@ -126,7 +123,7 @@ class Freeing(Task):
         return plan is not None and self.plans.purge_leader(plan, key) == self.plans.view.name
 
     def _doubt(self, content: Content) -> bool:
-        """Return False if there is no room. Holders name their fragments again after a while."""
+        """Add a purge candidate. Return False if the list is full; holders report it again."""
         if len(self.doubted) >= AGENDA_MAX and content not in self.doubted:
             return False
         self._added += 1
@@ -145,23 +142,22 @@ class Freeing(Task):
         return records.preloader.call(find)
 
     def _find_replaced(self, contents: list[Content]) -> list[Content]:
-        """Return the contents whose key has a tombstone or another version here.
+        """Return the contents whose key has a local tombstone or another version.
 
-        Without one, nothing shows that a client has deleted the file, and a member that is not
-        asked may have its only record.
+        Otherwise nothing proves a deletion, and a skipped member may have the only record.
         """
         look = partial(record_rows.look, self.plans.records.engine.view(), record_rows.RECORDS)
         return [each for each in contents if look(*each[:2]).record.has_history()]
 
     async def _free_contents(self) -> bool:
-        """Ask all members about some contents. Return True if any of them is settled."""
+        """Run one purge round. Return True if any candidate was purged or dismissed."""
         if not self.doubted:
             return False
         names = self.rounds.names()
         if why := self._why_no_round(names):
             raise NotReady(why)
         taken = dict(islice(self.doubted.items(), BATCH))
-        for content in taken:  # Those that fail come last next time.
+        for content in taken:  # Rotate, so that failing candidates block no others.
             self.doubted[content] = self.doubted.pop(content)
         batch = await self._find_unnamed([each for each in taken if self._leads(*each[:2])])
         settled = [content for content in taken if content not in batch]
@@ -177,10 +173,10 @@ class Freeing(Task):
                 del self.doubted[content]
         return bool(settled)
 
-    # Each member.
+    # The participants' side.
 
     def check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
-        """Say of which contents this node has no version, and begin to watch their keys."""
+        """Report which contents no local version references, and start watching their keys."""
         self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
@@ -189,7 +185,7 @@ class Freeing(Task):
         return self.plans.records.submit(job, frees_space=True)
 
     def purge(self, op: FragmentPurge) -> Deferred[TombstoneCheckReply]:
-        """Delete the fragments of contents whose keys are untouched, and say which are gone."""
+        """Delete fragments whose keys are unchanged since the check, and report which."""
         records = self.plans.records
         ready = [records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents]
 
@@ -204,7 +200,7 @@ class Freeing(Task):
         return records.submit(job, frees_space=True)
 
     def are_freed(self, op: BucketsFreed) -> Deferred[YesReply]:
-        """Say which buckets this node knows as deleted, and has no record of."""
+        """Report for each bucket whether it is deleted and has no records on this member."""
         records = self.plans.records
         are_gone = [bucket_id in records.buckets.gone for bucket_id in op.bucket_ids]
 
@@ -256,8 +252,7 @@ def _is_empty(view: View, bucket_id: bytes) -> bool:
 
 
 def _delete_some(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
-    """Delete the first fragments under a prefix, at least those of one content. Return the number
-    of their chunks."""
+    """Delete a batch of fragments under a row prefix, and return their number of chunks."""
     chunks, content = 0, None
     for row in list(islice(fragment_rows.rows_under(txn, prefix), 2 * BATCH)):
         if chunks > CHUNKS_AT_ONCE and row[:-2] != content:

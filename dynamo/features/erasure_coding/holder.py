@@ -1,7 +1,7 @@
-"""Answers the one question that a holder gets: do you have your fragment of this file?
+"""The holder's side of `KeepFragments`: builds, verifies and confirms fragments.
 
-Others free their copies for a yes. So it means that the row is committed, that it is this member's
-fragment under the asker's terms, and that no purge which began before can delete it.
+Peers free their replicas after a confirmation. It therefore guarantees that the row is committed,
+that both sides use the same placement parameters, and that no earlier purge can delete the row.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 SLICE_S = 1.0
-"""Seconds for which one request makes a holder work."""
+"""The time budget of one request, in seconds."""
 
 VERIFICATIONS_MAX = 10_000
 
@@ -55,14 +55,14 @@ class _Verification:
 
 @attrs.define(eq=False)
 class _Question:
-    """The question about one file, and what this member has found."""
+    """One file of a request, with its local state and the response so far."""
 
     file: CodedFile
     index: int
     row: bytes
     is_stored: bool = False
     chunks: tuple[bytes, ...] = ()
-    """The chunks of a fragment that was stored before."""
+    """The chunks of the fragment, if it is already stored."""
 
     other_rows: list[bytes] = attrs.field(factory=list)
     """The other fragments that this member has of the same content."""
@@ -74,13 +74,12 @@ class _Question:
     """True if the answer is `no` because a conversion does not fit."""
 
     def fragment(self, plan: CodePlan) -> Fragment:
-        """Return the fragment to build."""
         return Fragment(self.file.key, self.file.chunks, plan.k, self.index)
 
 
 @attrs.define(eq=False)
 class Holder:
-    """The handler of `KeepFragments`."""
+    """Handles `KeepFragments` and `BuildInTurn`."""
 
     plans: Plans
     builder: Builder
@@ -96,7 +95,7 @@ class Holder:
         self.builder.watchers.append(self._note_built)
 
     async def keep(self, op: KeepFragments) -> KeepReply:
-        """Work on the fragments that are missing for a moment, and say which ones are there."""
+        """Build missing fragments for one time slice, and confirm those that are stored."""
         plan, records = self._require_terms(op), self.plans.records
         questions = [self._question(plan, file) for file in op.files]
         verifications = {each: self._find_verification(each) for each in questions if op.frees}
@@ -180,7 +179,7 @@ class Holder:
         return _Question(file, index, row)
 
     def _look(self, op: KeepFragments, questions: list[_Question]) -> None:
-        """Find the rows that are there. Any thread may call this."""
+        """Fill in the locally stored fragments of each file. Thread-safe."""
         records = self.plans.records
         view = records.engine.view()
         for each in questions:
@@ -193,7 +192,7 @@ class Holder:
                 each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
 
     async def _spare(self, op: KeepFragments, question: _Question) -> None:
-        """Let a second fragment of a file wait, unless the next loss would be one too many."""
+        """Defer building a second fragment of a file, unless the file has no redundancy left."""
         file = question.file
         if file.chunks and question.row not in self.builder.builds:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
@@ -213,7 +212,7 @@ class Holder:
             self._verifications[build.row].chunks = inf
 
     async def _read_back(self, question: _Question, verified: _Verification, until: float) -> None:
-        """Read the chunks of a stored fragment until this time. Only the last read allows a yes."""
+        """Verify a stored fragment's chunks until the deadline. Defer the answer if unfinished."""
         view, clock = self.plans.view, self.builder.readers.clock
         while question.answer != "no" and (done := verified.chunks) < len(question.chunks):
             if clock.seconds() >= until:
@@ -242,7 +241,7 @@ class Holder:
             each.is_stored = each.build.is_stored
 
     def _find_build(self, plan: CodePlan, question: _Question) -> Build | None:
-        """Return the build of a missing fragment. If there can be none, note the answer."""
+        """Find or start the build of a missing fragment. On failure, set the file's answer."""
         file, build = question.file, self.builder.builds.get(question.row)
         if build is not None:
             return build
@@ -256,7 +255,7 @@ class Holder:
         return None
 
     async def _confirm(self, op: KeepFragments, questions: list[_Question]) -> None:
-        """Say yes for the rows that are still there after all jobs that were submitted before."""
+        """Confirm the rows that still exist after all previously submitted jobs."""
         records = self.plans.records
         for each in questions:
             records.watches.key_touched(op.bucket_id, each.file.key)
@@ -271,6 +270,6 @@ class Holder:
                 self.moving.look_at(op.bucket_id, each.row)
             elif is_there:
                 each.answer = "yes"
-                # Soon the old ones can go, before the disk fills with both.
+                # Free the superseded fragments soon, before the disk fills up.
                 for row in each.other_rows if each.build is not None else ():
                     self.moving.look_at(op.bucket_id, row)

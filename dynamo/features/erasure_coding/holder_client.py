@@ -1,4 +1,5 @@
-"""Asks the holders of some files for their fragments."""
+"""The caller's side of `KeepFragments`: collects the holders' confirmations for a batch of
+files."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ from dynamo.runtime.outcomes import all_results
 from dynamo.text.phrases import spoken_names
 
 CHUNKS_AT_ONCE = 2000
-"""The files of one request have about so many chunks, if there are several."""
+"""The approximate limit on chunks per request. A single file may exceed it."""
 
 ATTEMPTS_MAX = 1000
 
@@ -26,31 +27,30 @@ TOO_FEW = "Too few fragments are left of a file."
 
 
 class Verdict(NamedTuple):
-    """The answers of all holders about one file."""
+    """The combined response of a file's holders."""
 
     word: Literal["kept", "later", "away", "lost", "failed"]
-    """`kept` if all have said yes. `later` if some are still at work. `away` if only holders that
-    are down, or wait for these, have not said yes."""
+    """`kept`: all confirmed. `later`: some are still working. `away`: blocked by a down holder."""
 
     why: str = ""
     awaited: Sequence[str] = ()
 
 
 def wait_for(names: Sequence[str]) -> Verdict:
-    """Return the verdict on a file that needs these holders, which are down."""
+    """Return the verdict for a file that is blocked because these holders are down."""
     return Verdict("away", f"{spoken_names(hosts_of(names))} must be up to keep fragments.", names)
 
 
 @attrs.define(eq=False)
 class Asker:
-    """The part of a task that sends `KeepFragments`."""
+    """Sends `KeepFragments` for one background task."""
 
     plans: Plans
     share: float = 1.0
-    """The lowest share of time that a holder allowed in the last round."""
+    """The lowest background time budget that a holder reported in the last round."""
 
     full: set[str] = attrs.field(factory=set)
-    """The holders that had no room. They are asked first, lest the others fill up in vain."""
+    """Holders that were out of space. They are queried first, to avoid useless builds elsewhere."""
 
     _attempts: BoundedMap[Hashable, set[str]] = attrs.field(
         factory=lambda: BoundedMap(ATTEMPTS_MAX)
@@ -97,7 +97,7 @@ class Asker:
         return verdicts
 
     async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
-        """Return a holder's answers, and the reason for a `no`. It gets the lists that it needs."""
+        """Return a holder's answers and failure reason. Send chunk lists only on demand."""
         try:
             bare = tuple([replace(file, chunks=()) for file in op.files])
             reply = await self._call(name, replace(op, files=bare))
@@ -122,7 +122,7 @@ class Asker:
 
 
 def _judge(answers: dict[Answer, list[str]], away: list[str], holders: int) -> Verdict:
-    """Return the verdict on a file. `answers` has a reason for each holder with each answer."""
+    """Combine the holders' answers. `answers` maps each answer to one reason per holder."""
     if len(answers.get("yes", ())) == holders:
         return Verdict("kept")
     if "lost" in answers:

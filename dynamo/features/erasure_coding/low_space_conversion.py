@@ -20,14 +20,14 @@ from dynamo.runtime.outcomes import all_results
 
 
 async def convert(asker: Asker, plan: CodePlan, files: Sequence[CodedFile]) -> list[Verdict]:
-    """Have the holders build their fragments of these files. `kept` allows to free the old data."""
+    """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
     view, verdicts = asker.plans.view, await asker.ask(plan, files, frees=True)
     if not (asker.full and view.protocol.all_speak(FULL_CLUSTERS)):
         return verdicts
     has_worked = False
     for at, file in enumerate(files):
         if verdicts[at].word == "failed" and asker.full.intersection(plan.holders(file.key)):
-            with suppress(DynamoError):  # The verdict stays, and the file is tried again.
+            with suppress(DynamoError):  # The failed file is retried later.
                 has_worked = has_worked or await _take_turns(view, plan, file)
             if has_worked:
                 verdicts[at] = Verdict("later")

@@ -1,4 +1,4 @@
-"""The messages about fragments: requests, then replies."""
+"""The peer messages of erasure coding."""
 
 from __future__ import annotations
 
@@ -14,42 +14,40 @@ from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import CODED_FILES, FULL_CLUSTERS
 
 BUILDS = Lane(4)
-"""For requests that make the peer work for a second."""
+"""The request queue for builds, which occupy the peer for about a second."""
 
 STRIPES = Lane(4)
 SEARCHES = Lane(2)
 CHORES = Lane(1)
 
 Content = tuple[bytes, bytes, bytes]
-"""A bucket id, the key of a record, and the id of a content that it has or had."""
+"""Identifies a file's content: bucket id, record key and content id."""
 
 Answer = Literal["yes", "later", "list", "lost", "waits", "no"]
-"""The answer of a holder about one file:
+"""A holder's response for one file:
 
-- `yes`: its fragment is committed;
-- `later`: it is making the fragment, and goes on when it is asked again;
-- `list`: it needs the list of the chunks;
-- `lost`: all members have answered, and too little is left of the file;
-- `waits`: it has another fragment, and makes no second one while none could be freed;
-- `no`: it cannot make the fragment now.
+- `yes`: the fragment is committed;
+- `later`: work is in progress, and continues with the next request;
+- `list`: the holder needs the chunk list;
+- `lost`: all members responded, and too few fragments remain;
+- `waits`: the holder has another fragment of the file, and defers a second one;
+- `no`: the fragment cannot be built or verified now.
 """
 
 
 class CodedFile(msgspec.Struct, frozen=True, array_like=True):
-    """A content of a key."""
+    """A file to be stored in fragments, identified by key and content id."""
 
     key: bytes
     content: bytes
     chunks: tuple[bytes, ...] = ()
-    """In a request they are left out, unless the holder has asked for them."""
+    """The chunk digests. Omitted unless the holder has answered `list`."""
 
     is_new_attempt: bool = False
     """True in the first request of an attempt to free data. Earlier verifications do not count."""
 
 
 class KeepReply(PeerReply, frozen=True, tag=100):
-    """The reply to `KeepFragments`."""
-
     answers: tuple[Answer, ...]
     why: str = ""
     """The reason for a `no`."""
@@ -58,11 +56,11 @@ class KeepReply(PeerReply, frozen=True, tag=100):
     """The share of time, from 0 to 1, that background work may use on the peer."""
 
     is_full: bool = False
-    """True if the peer's disk has refused its last fragment."""
+    """True if the peer lacked space for its last fragment."""
 
 
 class KeepFragments(PeerRequest[KeepReply], frozen=True, tag=100):
-    """Ask a holder to have its fragment of each of these files, under these terms."""
+    """Ask a holder to build and confirm its fragment of each file, if it agrees on `terms`."""
 
     lane = BUILDS
     since = CODED_FILES
@@ -71,26 +69,25 @@ class KeepFragments(PeerRequest[KeepReply], frozen=True, tag=100):
     terms: Terms
     files: tuple[CodedFile, ...]
     frees: bool = False
-    """True if the sender frees something after a yes from all holders."""
+    """True if the sender will free data once all holders confirm, so they must verify first."""
 
     is_sparing: bool = False
-    """True if a holder is down or full. Nothing can be freed then, so a second fragment is made
-    only of a file that has none to spare."""
+    """True if another holder is down or full. The peer then builds a second fragment of a file only
+    if the file has no redundancy left."""
 
     def payload_bytes(self) -> int:
         return sum(len(file.key) + (DIGEST_BYTES + 2) * len(file.chunks) for file in self.files)
 
 
 TurnStep = Literal["check", "build", "release"]
-"""`check` asks if the fragment would fit, and `build` works on it. `release` says that all holders
-have theirs, so it is time to try freeing the old ones."""
+"""`check` tests whether the fragment fits, `build` advances it, and `release` prompts the holder to
+free superseded fragments."""
 
 
 class BuildInTurn(PeerRequest[KeepReply], frozen=True, tag=160):
-    """Ask a holder to spend its last free space on one file
-    (`dynamo.features.erasure_coding.low_space_conversion`).
+    """Ask a nearly full holder to convert one file (`low_space_conversion`).
 
-    The reply is a `KeepReply`, whose `yes` allows nothing to be freed.
+    A `yes` in the reply is not a confirmation, and permits no deletion.
     """
 
     lane = BUILDS
@@ -106,26 +103,24 @@ class BuildInTurn(PeerRequest[KeepReply], frozen=True, tag=160):
 
 
 class FoundReply(PeerReply, frozen=True, tag=101):
-    """The reply to `FindChunks`."""
-
     layout: int
     """The version of the peer's layout."""
 
     fragments: tuple[tuple[int, int], ...]
-    """k and index of each fragment of the file that the peer has. A full copy is (1, 0)."""
+    """(k, index) of each of the peer's fragments of the file. A replica is (1, 0)."""
 
     chunks: tuple[bytes, ...]
-    """The data chunks that it has."""
+    """The digests of the data chunks that the peer stores."""
 
     stripes: tuple[Stripe, ...]
-    """The stripes of which it has a parity chunk."""
+    """The stripes for which the peer stores a parity chunk."""
 
     cuts: tuple[Cut, ...] = ()
-    """The last stripe of each of its fragments, if that is cut."""
+    """The tail splits of the peer's fragments."""
 
 
 class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
-    """Ask what the peer has of the chunk `digest` of a key, and of the chunks that follow it."""
+    """Ask which data and parity the peer stores for a file, starting at the chunk `digest`."""
 
     lane = SEARCHES
     since = CODED_FILES
@@ -136,13 +131,13 @@ class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
 
 
 class YesReply(PeerReply, frozen=True, tag=102):
-    """The reply to `BucketsFreed`. To `NameFragments` and `FragmentsLost` it has no answers."""
+    """One boolean per item of the request, or none for a plain acknowledgement."""
 
     yes: tuple[bool, ...] = ()
 
 
 class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
-    """Tell the first owner of some keys that the sender has fragments of these contents."""
+    """Report the sender's fragments to the primary owner, which purges unreferenced ones."""
 
     lane = CHORES
     since = CODED_FILES
@@ -151,7 +146,7 @@ class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
 
 
 class FragmentCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=103):
-    """Ask if the peer has no version with each content. It takes the place of `TombstoneCheck`."""
+    """The first phase of a fragment purge: ask which contents the peer no longer references."""
 
     lane = TOMBSTONES
     since = CODED_FILES
@@ -163,7 +158,7 @@ class FragmentCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=103):
 
 
 class FragmentPurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=104):
-    """Tell the peer to delete its fragments of these contents, in place of `TombstonePurge`."""
+    """The last phase of a fragment purge: delete the peer's fragments of these contents."""
 
     lane = TOMBSTONES
     since = CODED_FILES
@@ -183,28 +178,24 @@ class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):
 
 
 class CodingReply(PeerReply, frozen=True, tag=106):
-    """The reply to `ReadCoding`."""
-
     buckets: tuple[BucketCoding, ...]
     lacks_fragments: bool
     """True while the member builds fragments. Only release 0.4.0 reads this."""
 
 
 class ReadCoding(PeerRequest[CodingReply], frozen=True, tag=106):
-    """Ask how far the peer is with the files of each bucket that has a code."""
+    """Request the peer's erasure coding progress for each bucket."""
 
     lane = SEARCHES
     since = CODED_FILES
 
 
 class FragmentsReply(PeerReply, frozen=True, tag=107):
-    """The reply to `ListFragments`."""
-
     versions: tuple[tuple[str, bytes, bool], ...]
-    """The id of each large version, that of its content, and True if it is coded here."""
+    """(version id, content id, `coded` flag) of each large version."""
 
     fragments: tuple[tuple[bytes, int, int], ...]
-    """The id of the content, k and the index of each fragment."""
+    """(content id, k, index) of each fragment."""
 
 
 class ListFragments(PeerRequest[FragmentsReply], frozen=True, tag=107):
@@ -224,16 +215,14 @@ class Source(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
     holder: str
     size: int = 0
-    """Its length, if that is known."""
+    """The chunk's length, or 0 if unknown."""
 
 
 class ComputedReply(PeerReply, frozen=True, tag=108):
-    """The reply to `ComputeChunk`."""
-
     data: bytes
     digest: bytes = b""
     sizes: tuple[int, ...] = ()
-    """For parity: its name, and the lengths of the stripe's data chunks."""
+    """The lengths of the stripe's data chunks. Like `digest`, set only for parity."""
 
     def payload_bytes(self) -> int:
         return len(self.data)
@@ -248,14 +237,14 @@ class ComputeChunk(PeerRequest[ComputedReply], frozen=True, tag=108):
     k: int
     index: int
     sources: tuple[Source, ...]
-    """As many as the stripe has data chunks. For parity, they are these."""
+    """One input per data chunk of the stripe. Parity is computed from the data chunks."""
 
     size: int = 0
     """The length of the chunk, unless it is parity."""
 
 
 class FragmentsLost(PeerRequest[YesReply], frozen=True, tag=109):
-    """Tell the peer that the sender has lost fragments of a bucket, of unknown keys."""
+    """Notify the peer that the sender has lost fragments in a bucket and cannot identify them."""
 
     lane = CHORES
     since = CODED_FILES
@@ -286,32 +275,32 @@ class FragmentUsage(msgspec.Struct, frozen=True, array_like=True):
     """The data fragments before and after compression."""
 
     replicas: int
-    """The replicas that the member would keep in their place, before compression."""
+    """The size that the member's replicas would have without erasure coding or compression."""
 
     is_exact: bool
     """False if the figures come from a sample."""
 
 
 class BucketCoding(msgspec.Struct, frozen=True, array_like=True):
-    """The large versions that one member owns of a bucket, in bytes."""
+    """One member's erasure coding progress in a bucket. Sizes are bytes of the files it owns."""
 
     bucket_id: bytes
     coded: int
     stored: int
-    """The size of all fragments of the coded versions, on whichever member."""
+    """The size of the encoded versions' fragments on all members together."""
 
     waiting: int
     is_counted: bool
     """False until the member has seen all its records of the bucket."""
 
     is_busy: bool
-    """True while it checks, makes or moves fragments."""
+    """True while the member checks, builds or moves fragments."""
 
     why: str
-    """The reason why this work waits, or ""."""
+    """Why the member's erasure coding work is blocked, or ""."""
 
     is_checking: bool
-    """True until the holders that are up have said yes for all its coded versions."""
+    """True until the running holders have confirmed all of the member's encoded versions."""
 
     usage: FragmentUsage | None = None
     """None until the member has measured its fragments."""

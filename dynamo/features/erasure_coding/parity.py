@@ -20,7 +20,7 @@ def compute(known: Mapping[int, bytes], wanted: int) -> bytes:
     driver = driver_for(k)
     if driver is None:
         return compute_plainly(known, wanted)
-    padded = 1 << max(size - 1, 63).bit_length()  # So few lengths need headers of their own.
+    padded = 1 << max(size - 1, 63).bit_length()  # Rounding up keeps the header cache small.
     headers = _headers(k, padded)
     given = [headers[index] + chunk.ljust(padded, b"\0") for index, chunk in known.items()]
     (made,) = driver.reconstruct(given, [wanted])
@@ -28,10 +28,7 @@ def compute(known: Mapping[int, bytes], wanted: int) -> bytes:
 
 
 def make_parity(chunks: Sequence[bytes], k: int, index: int) -> bytes:
-    """Return a parity chunk of a stripe, which has given back the first chunk in a trial.
-
-    Raises `Corrupt` if it has not.
-    """
+    """Compute a parity chunk, and test it by decoding the first data chunk. Raises `Corrupt`."""
     known = dict(enumerate([*chunks, *[b""] * (k - len(chunks))]))
     known[index] = parity = compute(known, index)
     first = known.pop(0)
@@ -44,7 +41,7 @@ def make_parity(chunks: Sequence[bytes], k: int, index: int) -> bytes:
 def driver_for(k: int) -> Any:
     """Return pyeclib's driver for k data chunks, or None if this system has none."""
     try:
-        from pyeclib.ec_iface import ECDriver, ECDriverError  # It takes long to load.
+        from pyeclib.ec_iface import ECDriver, ECDriverError  # Slow to import.
     except ImportError:
         return None
     try:
@@ -55,5 +52,5 @@ def driver_for(k: int) -> Any:
 
 @cache
 def _headers(k: int, size: int) -> list[bytes]:
-    """Return what pyeclib puts before each chunk of this size. It has no checksum of the chunk."""
+    """Return pyeclib's fragment headers for this chunk size. They do not depend on the data."""
     return [bytes(each[:-size]) for each in driver_for(k).encode(bytes(k * size))]

@@ -1,4 +1,4 @@
-"""The plan of each bucket as this node knows it now, and the buckets that need looking after."""
+"""Tracks the erasure-coded buckets and their current fragment placement."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 NEAR_HOSTS = 2
-"""Hosts behind the holders of a key that may have been holders a moment ago."""
+"""Extra hosts in a key's preference list to search, because they may be former holders."""
 
 
 @attrs.define(eq=False)
 class Plans(CodedBuckets):
-    """The plans of one node."""
+    """Computes and caches each bucket's `CodePlan`."""
 
     view: ClusterView
     records: RecordStore
     watched: dict[bytes, None] = attrs.field(factory=dict)
-    """The ids of the buckets that have ever had a code, or of which this node has fragments."""
+    """The ids of buckets that have ever used erasure coding, or have fragments on this member."""
 
     revision: int = 0
-    """Rises when one of them changes."""
+    """Incremented when a watched bucket is added or changed."""
 
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Called when `revision` rises."""
@@ -44,14 +44,14 @@ class Plans(CodedBuckets):
             self._bucket_changed(bucket)
 
     def watch(self, bucket_id: bytes) -> None:
-        """Look after a bucket from now on, or anew."""
+        """Start tracking a bucket, or signal that its configuration has changed."""
         self.watched[bucket_id] = None
         self.revision += 1
         for watcher in self.watchers:
             watcher()
 
     def forget(self, bucket_id: bytes) -> None:
-        """Stop looking after a deleted bucket of which nothing is left here."""
+        """Stop tracking a deleted bucket that has no local fragments left."""
         self.watched.pop(bucket_id, None)
         self._made.pop(bucket_id, None)
 
@@ -81,7 +81,7 @@ class Plans(CodedBuckets):
         return CodePlan.make(bucket, copies, view.layout.version, ring)
 
     def are_current(self, bucket_id: bytes, terms: Terms) -> bool:
-        """Return True if these are the terms of a bucket on this node."""
+        """Return True if `terms` are still the bucket's placement parameters."""
         plan = self.of(bucket_id)
         return plan is not None and plan.terms == terms
 
@@ -91,22 +91,21 @@ class Plans(CodedBuckets):
         return ring.owners(ring.partition(plan.bucket_id, key), plan.copies)
 
     def purge_leader(self, plan: CodePlan, key: bytes) -> str:
-        """Return the member that has a key's fragments freed: its first owner that is not being
-        removed."""
+        """Return the member that leads a key's purge: the first owner not being removed."""
         removed = self.view.layout.removed
         names = (name for name in self.owners(plan, key) if name not in removed)
         return next(names, None) or next(iter(plan.holders(key)))
 
     def away(self, names: Iterable[str]) -> list[str]:
-        """Return those of the members that do not seem to be up."""
+        """Return the members in `names` that are not healthy."""
         return [name for name in names if not self.view.is_healthy(name)]
 
     def are_members(self, names: Iterable[str]) -> bool:
-        """Return False if one of them only joins. It may go again and take its fragments along."""
+        """Return False if any is still joining. A cancelled join would lose its fragments."""
         return all(map(self.view.ring.has_member, names))
 
     def near(self, bucket_id: bytes, key: bytes) -> list[str]:
-        """Return the members that most likely have fragments or copies of a key."""
+        """Return the members most likely to store fragments or replicas of a key."""
         plan, found = self.of(bucket_id), list[str]()
         count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
         for ring in filter(None, (self.view.ring, self.view.second_ring)):
@@ -115,7 +114,7 @@ class Plans(CodedBuckets):
         return list(dict.fromkeys(found))
 
     def everybody(self) -> list[str]:
-        """Return the members of both rings, except those that are down and gone for good."""
+        """Return the members of both rings, except those that are down and being removed."""
         view = self.view
         rings = filter(None, (view.ring, view.second_ring))
         names = dict.fromkeys(member.name for ring in rings for member in ring.members)

@@ -1,9 +1,8 @@
-"""Gets the chunks of one file from whichever copies and fragments are left of it.
+"""Degraded reads: recovers a file's chunks from any surviving replicas and fragments.
 
-A `FragmentReader` asks members what they have. It reads a chunk by its name if somebody has it, and
-otherwise computes it from k others of its stripe. A chunk that was cut is joined from its pieces.
-The reader needs no plan for that, so it also finds fragments of an earlier code or ring. Each chunk
-is checked against its name.
+A chunk is fetched directly, decoded from k others of its stripe, or reassembled from a tail split,
+and always verified against its digest. The reader queries members instead of relying on the
+placement, so it also finds fragments of earlier schemes and rings.
 """
 
 from __future__ import annotations
@@ -35,23 +34,22 @@ from dynamo.runtime.outcomes import all_results
 from dynamo.runtime.worker_threads import Run
 
 DECODES_MAX = 8
-"""Chunks that a node computes at a time. Each needs k others in memory."""
+"""The limit on concurrent decodes. Each holds k chunks in memory."""
 
 SEARCH_S = 1.0
-"""Seconds for which a first search waits for silent members."""
+"""The timeout of the first search for chunks, in seconds."""
 
 RECENT_BYTES_MAX = 48 * 1024 * 1024
 RECENT_S = 10.0
 
 
 class FileLost(MissingChunks):
-    """All members have answered, and too little is left to compute a chunk."""
+    """All members have responded, and too few fragments remain to decode a chunk."""
 
 
 @attrs.define(eq=False)
 class RecentChunks:
-    """The chunks that readers had lately. A download needs those of a stripe twice: to send them,
-    and to compute the missing one."""
+    """A short-lived chunk cache. Degraded reads need chunks both to send and to decode others."""
 
     clock: IReactorTime
     budget: MemoryBudget
@@ -63,7 +61,7 @@ class RecentChunks:
         return self._chunks.get(digest, (None,))[0]
 
     def add(self, digest: bytes, data: bytes) -> None:
-        """Keep a chunk in spare memory until newer ones need it, or for `RECENT_S` at most."""
+        """Cache a chunk in spare memory for at most `RECENT_S`, evicting the oldest if needed."""
         if digest in self._chunks:
             return
         while self._size >= RECENT_BYTES_MAX or not (room := self.budget.try_spare(len(data))):
@@ -87,14 +85,14 @@ class RecentChunks:
 
 @attrs.define(eq=False)
 class Readers:
-    """All that the readers of one node share. `timeout` is the longest time for a request."""
+    """State shared by all `FragmentReader`s of a member. `timeout` applies to each request."""
 
     plans: Plans
     clock: IReactorTime
     in_thread: Run
     timeout: float
     computed: int = 0
-    """The number of chunks that were computed because nobody had them."""
+    """The number of missing chunks that were decoded."""
 
     decodes: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(DECODES_MAX))
     silence: TimeoutQueue = attrs.field(init=False)
@@ -119,35 +117,35 @@ class Readers:
 
 @attrs.define(eq=False)
 class FragmentReader:
-    """Reads the chunks of the record `record_id`, best in their order."""
+    """Reads the chunks of one file. Sequential access is cheapest."""
 
     shared: Readers
     record_id: RecordId
     recent: RecentChunks | None = None
     spare: int | None = None
-    """The further members that the file could have lost at the last search. None before that."""
+    """Further host failures that the file survives, as of the last search. None before it."""
 
     cuts: dict[Cut, None] = attrs.field(factory=dict)
-    """The known cuts of the last stripe. There are several while the code changes."""
+    """The known tail splits. There may be several during a scheme change."""
 
     _holders: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
-    """The members that have said to have each chunk."""
+    """The members that have reported each chunk, by digest."""
 
     _stripes: dict[bytes, dict[Stripe, None]] = attrs.field(factory=dict)
     """The known stripes of each data chunk, once for each parity."""
 
     _silent: set[str] = attrs.field(factory=set)
-    """Members that have failed or were late. Only the last try of a chunk asks them again."""
+    """Members that failed or timed out. Only the final attempt for a chunk queries them again."""
 
     _searching: DeferredLock = attrs.field(factory=DeferredLock)
     _fetching: DeferredLock = attrs.field(factory=DeferredLock)
 
     def avoid(self, name: str) -> None:
-        """Do not wait for a member again while there is another way."""
+        """Use this member only as a last resort."""
         self._silent.add(name)
 
     async def fetch(self, digest: bytes) -> bytes:
-        """Return a chunk as `fetch_all` does. Calls take turns, so `recent` serves the next one."""
+        """Fetch one chunk. Calls are serialized, so that each benefits from the cache."""
         async with self._fetching:
             return (await self.fetch_all([digest]))[0]
 
@@ -165,23 +163,23 @@ class FragmentReader:
         return [have[digest] for digest in digests]
 
     async def read(self, digest: bytes) -> bytes | None:
-        """Return a chunk or a piece if one of its known holders sends it intact."""
+        """Read and verify a chunk from a known holder, without decoding. None on failure."""
         have: dict[bytes, bytes] = {}
         await self._read(digest, have, SILENT_S)
         return have.get(digest)
 
     async def look_for(self, digest: bytes) -> None:
-        """Ask the members near the key about a chunk of the file, unless something is known."""
+        """Query the likely holders for a chunk, unless a source is already known."""
         async with self._searching:
             is_cut = any(digest in cut.chunks for cut in self.cuts)
             if not (is_cut or digest in self._holders or digest in self._stripes):
                 await self._search_near(digest)
 
     def holders_of(self, digest: bytes) -> list[str]:
-        """Return the known holders of a chunk that are within reach, the best first."""
+        """Return the responsive holders of a chunk, this member first."""
         names = self._holders.get(digest, {}).keys() - self._silent
         me = self.shared.plans.view.name
-        # Copies share the load by the chunk's name.
+        # Ordering by digest spreads the load over the replicas.
         return sorted(names, key=lambda name: (name != me, digest_of(name.encode() + digest)))
 
     def stripes_of(self, k: int, chunks: tuple[bytes, ...]) -> list[Stripe]:
@@ -189,7 +187,7 @@ class FragmentReader:
         return [s for s in self._stripes.get(chunks[0], ()) if (s.k, s.chunks) == (k, chunks)]
 
     async def find_cuts(self, digest: bytes, holder: str | None) -> None:
-        """Learn the `cuts` of the file with this chunk. Ask only `holder`, if it has a fragment."""
+        """Look up the file's tail splits, querying only `holder` if it has a fragment."""
         async with self._searching:
             if holder is not None and self.spare is None:
                 await self._search(digest, {holder}, SEARCH_S)
@@ -197,7 +195,7 @@ class FragmentReader:
                 await self._search_near(digest)
 
     async def has_spare(self, digest: bytes) -> bool:
-        """Return True if the file with this chunk could lose another of the members that are up."""
+        """Return True if the file with this chunk would survive another failure."""
         plans = self.shared.plans
         near = plans.near(*self.record_id)
         await self._search(digest, set(near).difference(plans.away(near)), SEARCH_S)
@@ -210,20 +208,20 @@ class FragmentReader:
         await self._search(digest, set(near) - self._silent, SEARCH_S)
 
     async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
-        """Get a chunk with all members and all patience, or raise."""
+        """Make the final attempt for a chunk, with all members and the full timeout, or raise."""
         plans, timeout = self.shared.plans, self.shared.timeout
         self._silent.clear()
         everybody = set(plans.everybody())
-        # One that seems to be down may be up after all. It is asked, but not waited for.
+        # Members believed down are queried too, but not awaited.
         layouts = await self._search(digest, everybody, timeout)
         await self._gather([digest], have, timeout)
         if digest not in have:
-            # Under another layout, a member may have freed what an earlier answer did not show.
+            # If layouts differ, a fragment may have moved between two responses.
             is_sure = not self._silent and layouts == {plans.view.layout.version}
             raise (FileLost if is_sure else MissingChunks)((digest,))
 
     async def _search(self, digest: bytes, names: set[str], seconds: float) -> set[int]:
-        """Ask members what they have from this chunk on. Return the versions of their layouts."""
+        """Send `FindChunks` to members and record the results. Return their layout versions."""
         view, poll = self.shared.plans.view, Poll[str, FoundReply](self.shared.clock)
         for name in sorted(names):
             poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
@@ -245,7 +243,7 @@ class FragmentReader:
     async def _gather(
         self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
     ) -> None:
-        """Add to `have` those of the chunks that the known holders can send, or make up for."""
+        """Add to `have` the chunks that can be read, decoded or reassembled from known holders."""
         await self._gather_stored(digests, have, seconds)
         for cut in list(self.cuts):
             places = {d: locate(cut, d) for d in digests if d in cut.chunks and d not in have}
@@ -258,7 +256,7 @@ class FragmentReader:
     async def _gather_stored(
         self, digests: Sequence[bytes], have: dict[bytes, bytes], seconds: float
     ) -> None:
-        """Do what `_gather` does, for chunks that lie in fragments as they are."""
+        """Read or decode chunks into `have`, ignoring tail splits."""
         await all_results(self._read(digest, have, seconds) for digest in dict.fromkeys(digests))
         lacking = [d for d in dict.fromkeys(digests) if d not in have and d in self._stripes]
         decode = partial(self.shared.decodes.run, self._decode)
@@ -297,7 +295,7 @@ class FragmentReader:
             others = {i: name for i, name in enumerate(chunks) if name != digest}
             others |= {index: stripes[index].parity for index in sorted(stripes)}
             sizes = next(iter(stripes.values())).sizes
-            # The caller may have memory of the same budget, so this must not wait for more.
+            # The caller may hold memory from the same budget, so waiting could deadlock.
             with self.shared.plans.view.transfers.hold(2 * sum(sizes)):
                 known = await self._read_stripe(others, len(chunks), got, seconds)
                 if len(known) < len(chunks):
@@ -311,7 +309,7 @@ class FragmentReader:
     async def _read_stripe(
         self, names: dict[int, bytes], count: int, got: dict[bytes, bytes], seconds: float
     ) -> dict[int, bytes]:
-        """Return `count` of the chunks with these names by index, or fewer if there are no more."""
+        """Read up to `count` chunks of a stripe. `names` and the result are keyed by index."""
         known: dict[int, bytes] = {}
         left = [i for i, d in names.items() if d in got or self._is_in_reach(d)]
         while len(known) < count <= len(known) + len(left):

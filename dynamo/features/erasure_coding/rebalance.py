@@ -1,9 +1,8 @@
-"""Looks after the fragments on this member's disk.
+"""Maintains the fragments on this member's disk.
 
-- A fragment that is not this member's own is freed when all holders have theirs. That is how
-  fragments move after a join, a leave or a change of the code.
-- A chunk that a fragment has lost is computed again. For a corrupt row, all owners ask anew.
-- The first owner of the key hears of each fragment, and has it freed if its file is gone.
+- A fragment misplaced by a ring or scheme change is deleted once the new holders confirm theirs.
+- Lost chunks are reconstructed. A corrupt row makes all owners check their files.
+- Each fragment is reported to its key's primary owner for garbage collection.
 """
 
 from __future__ import annotations
@@ -33,10 +32,10 @@ from dynamo.runtime.outcomes import all_results
 
 PAGE_ROWS = 8 * BATCH
 NAMING_S = 2.0
-"""Seconds after which a new fragment is named to its first owner, together with others."""
+"""Seconds for which reports of new fragments are delayed, so that they are batched."""
 
 MENDED_AT_ONCE = 16
-"""Lost chunks of one fragment that a step computes."""
+"""The limit on chunks that one step reconstructs per fragment."""
 
 LOST_MAX = 10_000
 
@@ -53,12 +52,12 @@ class _Kept:
     """The stripes whose chunks are missing or damaged."""
 
     is_counted: bool = True
-    """False if the count of a chunk is lost, or the whole row."""
+    """False if the row is corrupt, or one of its chunks has no reference count."""
 
 
 @attrs.define(eq=False, slots=False)
 class FragmentMoving(Walker):
-    """The task that keeps this member's fragments whole, and hands over those of others."""
+    """The task that repairs this member's fragments, and hands over misplaced ones."""
 
     name = "fragments"
 
@@ -68,14 +67,14 @@ class FragmentMoving(Walker):
     """Called when a chunk on this disk turns out to be damaged or missing."""
 
     _lost: BoundedMap[bytes, None] = attrs.field(factory=lambda: BoundedMap(LOST_MAX), init=False)
-    """The chunks that this node has found damaged or missing, and that nobody else has."""
+    """Damaged or missing local chunks that no peer could supply."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.builder.watchers.append(self._built)
 
     def look_at(self, bucket_id: bytes, row: bytes) -> None:
-        """Look at a fragment soon."""
+        """Queue a fragment for checking."""
         self.add((bucket_id, row))
         self.wake()
 
@@ -142,7 +141,7 @@ class FragmentMoving(Walker):
         self.add((bucket_id, build.row), self.clock.seconds() + NAMING_S)
 
     def _read(self, rows: list[bytes]) -> tuple[list[_Kept], list[bytes]]:
-        """Return the first of these fragments, and the rows of the rest. Any thread may call it."""
+        """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
         records, found, chunks = self.plans.records, [], 0
         view = records.engine.view()
         for at, row in enumerate(rows):
@@ -162,7 +161,7 @@ class FragmentMoving(Walker):
     async def _hand_over(
         self, plan: CodePlan, surplus: dict[bytes, Fragment]
     ) -> dict[bytes, Verdict]:
-        """Have the holders make their fragments, and then free these ones."""
+        """Have the planned holders build their fragments, then delete the `surplus` rows."""
         plans, verdicts, files = self.plans, {}, {}
         for row, fragment in surplus.items():
             if away := plans.away(plan.holders(fragment.key)):
@@ -173,7 +172,7 @@ class FragmentMoving(Walker):
                 )
         asked = await convert(self.asker, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
-            return {}  # This member may have said yes for them since.
+            return {}  # Under the new parameters, this member may have confirmed these rows.
         freed = []
         for (row, file), verdict in zip(files.items(), asked, strict=True):
             if verdict.word == "kept" and plans.are_members(plan.holders(file.key)):
@@ -184,9 +183,9 @@ class FragmentMoving(Walker):
         return verdicts
 
     async def _report_loss(self, plan: CodePlan) -> str:
-        """Have all owners ask for their fragments again. Return why that has failed, or "".
+        """Ask all running owners to check the bucket. Return the failure reason, or "".
 
-        A corrupt row does not tell its key. Members that are away ask when they are back.
+        The key of a corrupt row is unknown. Members that are down check when they return.
         """
         view, op = self.plans.view, FragmentsLost(plan.bucket_id)
         names = filter(view.is_healthy, self.plans.everybody())
@@ -197,7 +196,7 @@ class FragmentMoving(Walker):
         return ""
 
     async def _mend(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
-        """Compute some chunks that a fragment lacks. One that is lost for good stops no other."""
+        """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
         records, own = self.plans.records, fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
         mended = lost = 0
@@ -215,13 +214,13 @@ class FragmentMoving(Walker):
             else:
                 mended += 1
                 self._lost.pop(own[number], None)
-                records.free([own[number]])  # It goes only if the fragment was purged meanwhile.
+                records.free([own[number]])  # In case the fragment was purged meanwhile.
         if mended == MENDED_AT_ONCE:
             return Verdict("later")
         return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
 
     async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
-        """Tell the first owners of these fragments. Return a verdict where that has failed."""
+        """Report fragments to their purge leaders. Return verdicts for failed reports."""
         plans, verdicts = self.plans, {}
         if (away := plans.away(plans.everybody())) and plan.bucket_id in self.walks:
             self.walks[plan.bucket_id].awaited.update(away)
@@ -244,7 +243,7 @@ class FragmentMoving(Walker):
 
 
 def _unreadable(plan: CodePlan, key: bytes) -> Verdict:
-    """Return the verdict on a fragment that must stay, because no new ones can be computed."""
+    """Return the verdict for a fragment that cannot move because its file is unreadable."""
     name = key.partition(b"\0")[0].decode(errors="replace")
     return Verdict(
         "failed",
@@ -259,7 +258,7 @@ def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) ->
 
 
 def _repair_rows(damaged: list[_Kept], txn: Transaction, effects: CommitEffects) -> None:
-    """Count chunks again whose count is lost. Delete corrupt rows, which owners ask for again."""
+    """Restore lost reference counts, and delete corrupt rows so that they are rebuilt."""
     for each in damaged:
         fragment = fragment_rows.read_sound_row(txn, each.row)
         if fragment is None:

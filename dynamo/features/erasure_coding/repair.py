@@ -1,7 +1,7 @@
-"""Makes sure that the holders of each coded version have their fragments.
+"""Rebuilds lost fragments.
 
-Each owner asks for all its coded versions, many in a request. So a holder with an empty disk learns
-what it lacks, and rebuilds it from the other fragments.
+Each owner asks the holders to confirm its encoded versions, in batches. A holder with an empty disk
+thereby learns which fragments it lacks, and reconstructs them from the others.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from dynamo.kernel.model.record import Record
 
 @attrs.define(eq=False, slots=False)
 class Rebuilding(Walker):
-    """The task that has lost fragments made again."""
+    """The task that checks the fragments of the files that this member owns."""
 
     name = "rebuilding"
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
-        """Ask about a coded version that has come from elsewhere, as after a lost disk."""
+        """Queue a check of any encoded version that arrived from a peer, as in disk recovery."""
         known = [version.chunks for version in old.versions if version.coded]
         if any(version.coded and version.chunks not in known for version in new.versions):
             self.add((plan.bucket_id, key))
@@ -31,12 +31,12 @@ class Rebuilding(Walker):
             self.add((plan.bucket_id, key))  # A lost file may have been deleted.
 
     def lost(self, bucket_id: bytes) -> set[bytes]:
-        """Return the keys of which too few fragments are left on all members together."""
+        """Return the keys that have too few fragments left in the whole cluster."""
         lost = (item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost")
         return {key for bucket, key in lost if bucket == bucket_id}
 
     def is_checking(self, plan: CodePlan) -> bool:
-        """Return True unless the holders that are up have all fragments that can be had."""
+        """Return True until all recoverable fragments are confirmed on the running holders."""
         walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
         if walk is None or walk.plan.terms != plan.terms or self._members != self._healthy():
             return True

@@ -27,37 +27,37 @@ from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys
 
 WALK_S = 12 * 3600.0
-"""Seconds after which a bucket is walked although nothing has happened."""
+"""The interval of periodic scans, in seconds."""
 
 OVERFLOW_S = 60.0
-"""Least seconds until a walk looks for the work that did not fit on the agenda."""
+"""The minimum delay before a scan recovers work that overflowed the queue, in seconds."""
 
 LOOK_S, REST_S = 1.0, 3600.0
-"""Seconds between two steps of an idle task, with and without a coded bucket."""
+"""An idle task's polling interval in seconds, with and without erasure-coded buckets."""
 
 RESTARTS_S = 5.0
-"""Seconds between two looks for members that have restarted without being missed."""
+"""Seconds between checks for restarts that were too quick for failure detection."""
 
 RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
-"""Seconds until a file is tried again: at first, after many failures, and if it is lost."""
+"""Retry backoff in seconds: initial, maximum, and maximum for lost files."""
 
 TROUBLES_MAX, TROUBLED_S = 1000, 300.0
-"""Failed items that stay on the agenda, and the seconds until a walk looks for further ones."""
+"""The limit on failed items in the queue, and the delay before a scan retries the excess."""
 
 AGENDA_MAX = 50_000
 BATCH = 32
 PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
 
 Item = tuple[bytes, bytes]
-"""A bucket id, and the key of a record or the row of a fragment."""
+"""A unit of work: a bucket id, and a record key or fragment row key."""
 
 Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
-"""Keys with their large versions, and the key at which the next page begins, if there is one."""
+"""Keys with their large versions, and the first key of the next page or None."""
 
 
 @attrs.define(eq=False)
 class Agenda:
-    """Items, each with the time from which it is due."""
+    """A priority queue of distinct items, ordered by due time."""
 
     due: dict[Item, float] = attrs.field(factory=dict)
     counts: Counter[bytes] = attrs.field(factory=Counter)
@@ -67,7 +67,7 @@ class Agenda:
     _numbers: count[int] = attrs.field(factory=count)
 
     def add(self, item: Item, due: float) -> None:
-        """Add an item, or let it be due earlier."""
+        """Add an item. If it is already queued, the earlier due time applies."""
         if due < self.due.get(item, inf):
             self.counts[item[0]] += item not in self.due
             self.due[item] = due
@@ -77,7 +77,6 @@ class Agenda:
             heapify(self._heap)
 
     def discard(self, item: Item) -> None:
-        """Remove an item, if it is there."""
         if self.due.pop(item, None) is not None:
             self.counts[item[0]] -= 1
             if not self.counts[item[0]]:
@@ -102,28 +101,28 @@ class Agenda:
 
 @attrs.define(eq=False)
 class Walk:
-    """The walks through one bucket under one plan."""
+    """A task's scan state for one bucket under one placement."""
 
     plan: CodePlan
     cursor: bytes | None = None
-    """The key or row with which the present walk goes on. None between two walks."""
+    """Where the current scan continues, or None if no scan is running."""
 
     due: float = 0.0
-    """The time of the next walk."""
+    """When the next scan is due."""
 
     is_overflown: bool = False
-    """True if some work is on no agenda since the last walk began."""
+    """True if the queue has dropped work since the last scan began."""
 
     why: str = ""
-    """The reason why work was left to a later walk."""
+    """Why some work is blocked, or ""."""
 
     awaited: set[str] = attrs.field(factory=set)
-    """The members whose return brings that walk. They may have been away for only a moment."""
+    """The down members that the blocked work is waiting for."""
 
 
 @attrs.define(eq=False, slots=False)
 class Walker(Task):
-    """A task that walks through buckets and works off what it finds."""
+    """A task that scans buckets for work, and processes it in batches."""
 
     busy_s = 0.001
     wakes_on = ("member_up", "member_down", "ring")
@@ -134,7 +133,7 @@ class Walker(Task):
     agenda: Agenda = attrs.field(factory=Agenda, init=False)
     walks: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
     troubles: dict[Item, tuple[int, Verdict]] = attrs.field(factory=dict, init=False)
-    """The items that wait for another try, with the number of their failures and the last one."""
+    """Items awaiting a retry, with their failure count and last verdict."""
 
     _walking: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
     _at_work: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
@@ -149,24 +148,23 @@ class Walker(Task):
 
     @abstractmethod
     async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
-        """Find the work on one page of a bucket. Return where the next begins, if there is one."""
+        """Queue the work in one page of a bucket. Return the next page's start, or None."""
 
     @abstractmethod
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        """Work on some items of a bucket. Those without a verdict need nothing more."""
+        """Process a batch of items. Those without a verdict are finished."""
 
     def walks_first(self) -> bool:
-        """Return True if a walk goes on although work is due."""
+        """Return True if scanning takes priority over queued work."""
         return False
 
     def begin_walk(self, walk: Walk) -> None:
-        """Begin to walk through a bucket."""
         walk.cursor, walk.due = b"", self.clock.seconds() + WALK_S
         walk.is_overflown, walk.why, walk.awaited = False, "", set()
         self._walking[walk.plan.bucket_id] = walk
 
     def walk_again(self, bucket_id: bytes) -> None:
-        """Have a bucket walked from its beginning, as soon as a walk in progress has ended."""
+        """Schedule a full scan of a bucket, after any scan in progress."""
         if (walk := self.walks.get(bucket_id)) is not None:
             walk.due = 0.0
             self.wake()
@@ -186,7 +184,7 @@ class Walker(Task):
         self._notice_changes()
         now = self.clock.seconds()
         first = self.agenda.first(now)
-        # Items that fail again and again take turns with the walks.
+        # Retries alternate with scanning, so that failing items cannot starve it.
         is_due = first is not None and not (self._has_retried and first in self.troubles)
         self._has_retried = False
         for walk in () if is_due or self._walking else self.walks.values():
@@ -197,14 +195,14 @@ class Walker(Task):
             walk.cursor = await self.walk_on(walk, walk.cursor or b"")
             del self._walking[bucket_id]
             if walk.cursor is not None:
-                self._walking[bucket_id] = walk  # The other buckets have their turn first.
+                self._walking[bucket_id] = walk  # Round-robin between buckets.
             return True
         self._has_retried = first in self.troubles
         await self._work_off(self.agenda.take(now))
         return first is not None
 
     def add(self, item: Item, due: float = 0.0) -> None:
-        """Put an item on the agenda. If that is full, a later walk finds it."""
+        """Queue an item. If the queue is full, schedule a scan to find it again."""
         now, walk = self.clock.seconds(), self.walks.get(item[0])
         room = AGENDA_MAX if due <= now else AGENDA_MAX * 4 // 5
         if len(self.agenda.due) < room or item in self.agenda.due:
@@ -213,7 +211,7 @@ class Walker(Task):
             walk.due, walk.is_overflown = min(walk.due, max(due, now + OVERFLOW_S)), True
 
     def is_through(self, plan: CodePlan) -> bool:
-        """Return True if a bucket was walked under this plan, and nothing of it is left to do."""
+        """Return True if the bucket was scanned under this plan and has no work left."""
         walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
         if walk is None or walk.plan.terms != plan.terms or walk.cursor is not None:
             return False
@@ -221,7 +219,7 @@ class Walker(Task):
         return not (is_left or walk.is_overflown or walk.why or walk.due <= self.clock.seconds())
 
     def is_busy(self) -> bool:
-        """Return True if a walk or work is due or under way."""
+        """Return True if a scan or an item is due or in progress."""
         now = self.clock.seconds()
         is_due = self.agenda.first(now) or any(walk.due <= now for walk in self.walks.values())
         return bool(is_due or self._walking or self._at_work or self.troubles)
@@ -234,14 +232,13 @@ class Walker(Task):
         return next((verdict.why for verdict in lasting), "")
 
     def progress(self) -> tuple[int, int | None]:
-        """Return the number of files that are done, and of those left if that is known."""
         return self.done, None if self._walking else len(self.agenda.due)
 
     def granted_share(self) -> float:
         return self.asker.share
 
     def _notice_changes(self) -> None:
-        """Begin anew where the terms have changed, and note if members have."""
+        """React to changes of placement and membership."""
         view, plans, now = self.plans.view, self.plans, self.clock.seconds()
         if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
             self._known, before, self.walks = known, self.walks, {}
@@ -279,14 +276,14 @@ class Walker(Task):
                     self._settle((bucket_id, key), Verdict("failed", "This node's disk failed."))
 
     def _settle(self, item: Item, verdict: Verdict | None) -> None:
-        """Put an item back on the agenda if its verdict asks for that."""
+        """Finish, defer or retry an item according to its verdict."""
         failures = self.troubles.pop(item, (0, None))[0]
         if verdict is None:
             return
         if verdict.word == "kept":
             self.done += 1
         elif verdict.word == "later":
-            self.agenda.add(item, 0.0)  # Before all others, so that few files are under way.
+            self.agenda.add(item, 0.0)  # Goes first, to limit the builds in progress.
         elif verdict.word == "away":
             if (walk := self.walks.get(item[0])) is not None:
                 walk.why = verdict.why
@@ -302,7 +299,7 @@ class Walker(Task):
 
 
 def read_page(view: View, bucket_id: bytes, start: bytes) -> Page:
-    """Return the large versions in the next records that this node owns of a bucket."""
+    """Read a page of a bucket's owned records, and return their large versions."""
     found: list[tuple[bytes, list[Version]]] = []
     size = 0
     rows = row_keys.walk(view, record_rows.RECORDS, bucket_id, start)
@@ -317,7 +314,7 @@ def read_page(view: View, bucket_id: bytes, start: bytes) -> Page:
 
 
 def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes, list[Version]]:
-    """Return the large versions of the first keys, as many as one request can ask about."""
+    """Return the large versions of as many leading keys as fit into one request."""
     found: dict[bytes, list[Version]] = {}
     chunks = 0
     for key in keys:
@@ -331,6 +328,6 @@ def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes
 
 
 def worst(verdicts: list[Verdict]) -> Verdict:
-    """Return the verdict on a key from those on its versions."""
+    """Combine the verdicts for a key's versions, preferring the one with most work left."""
     order = ("later", "failed", "lost", "away", "kept")
     return min(verdicts, key=lambda verdict: order.index(verdict.word))

@@ -1,4 +1,4 @@
-"""Builds the parts of erasure codes on a kernel."""
+"""Assembles the erasure coding feature and registers it with the kernel."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from dynamo.kernel.wire.message import AnyRequest
 
 
 def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
-    """Return the part that the coordinator needs. `Codes` builds the others around it."""
+    """Build the read path, which the coordinator needs before the rest of the feature exists."""
     plans, timeout = (
         Plans(replicas.view, replicas.replication.records),
         replicas.buckets.defaults.timeout,
@@ -43,7 +43,7 @@ def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
 
 
 class Codes:
-    """The parts of one node, plugged into its kernel. It is their `CommitHook`."""
+    """A member's erasure coding components. As a `CommitHook`, it passes changes to the tasks."""
 
     def __init__(self, kernel: Kernel) -> None:
         downloads, background = kernel.coordinator.seams.coded, kernel.background
@@ -94,7 +94,7 @@ class Codes:
         }
 
     def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
-        """Ask about all coded versions of a bucket again, because a holder has lost some."""
+        """Check all encoded versions of a bucket again, because a holder has lost fragments."""
         self._inventory.invalidate()
         self.rebuilding.walk_again(op.bucket_id)
         return messages.YesReply()

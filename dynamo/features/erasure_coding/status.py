@@ -1,4 +1,4 @@
-"""The state of codes for operators: the bytes of each bucket, a file's fragments, the problems."""
+"""Erasure coding status for operators: bucket totals, fragment locations, problems and metrics."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.ops.problems.rules.snapshot import Problem
 
 PATIENCE_S = 2.0
-"""Seconds that a member has to answer."""
+"""The timeout of status requests, in seconds."""
 
 
 @attrs.frozen
@@ -38,7 +38,7 @@ class CodedTotal:
 
     coded: int
     saved: int
-    """The disk space that replicas of the coded files would take, less that of all fragments."""
+    """The disk space saved compared with replication."""
 
     is_measured: bool
     """False if `saved` is an estimate."""
@@ -54,7 +54,7 @@ class CodedTotal:
 
 @attrs.define(eq=False)
 class CodeStatus:
-    """Gathers the state of codes, from this member's tasks and from other members."""
+    """Collects erasure coding status from the local tasks and from peers."""
 
     plans: Plans
     coding: Coding
@@ -64,7 +64,7 @@ class CodeStatus:
     holder: Holder
 
     async def describe_own(self, op: ReadCoding) -> CodingReply:
-        """Answer how far this member is."""
+        """Report this member's progress in each bucket."""
         plans = list(filter(None, map(self.plans.of, self.plans.watched)))
         await self.moving.meter.refresh(plans)
         lacks = bool(self.holder.builder.builds)
@@ -86,7 +86,7 @@ class CodeStatus:
         return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
     async def totals(self, plans: Iterable[CodePlan]) -> dict[bytes, CodedTotal]:
-        """Return the total of each bucket by id. The part of silent members is estimated."""
+        """Return cluster totals by bucket id, extrapolating for unresponsive members."""
         ring = self.plans.view.ring
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
         replies = await self._ask(owned, ReadCoding())
@@ -114,7 +114,7 @@ class CodeStatus:
         return totals
 
     async def find_fragments(self, plan: CodePlan, key: bytes) -> dict[str, FragmentsReply]:
-        """Return what each member has of a key, if it answers. An earlier code may reach far."""
+        """Query all members for a key's fragments, including those of earlier schemes."""
         op = ListFragments(plan.bucket_id, key)
         return await self._ask(self.plans.everybody(), op)
 
@@ -124,7 +124,6 @@ class CodeStatus:
         return (await ask_members(view, self.coding.clock, asked, op, PATIENCE_S))[0]
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the problems that this member knows of."""
         view = self.plans.view
         if why := self.freeing.why_waiting():
             yield problems.freeing_waits(host_of(view.name), why)
@@ -136,7 +135,7 @@ class CodeStatus:
                 yield problems.conversion_waits(name, why)
 
     def readings(self) -> Iterator[Gauge]:
-        """Yield the metrics of this member, if a bucket has a code."""
+        """Yield this member's metrics, if any bucket uses erasure coding."""
         if not self.plans.watched:
             return
         totals = [(t, p) for i, t in self.coding.totals.items() if (p := self.plans.of(i))]

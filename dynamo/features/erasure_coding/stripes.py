@@ -1,8 +1,8 @@
-"""Makes the chunk that a fragment has of a stripe.
+"""Produces a fragment's chunk for one stripe.
 
-To compute a chunk takes k others. If the holder fetched them all, an empty disk would fill at a
-k-th of the speed of its link. So it asks a member that has one of them to compute the chunk, and
-each stripe goes to another one. Only if that fails does it read the file's chunks itself.
+Computing a chunk takes k inputs. Fetching them all would limit a rebuild to 1/k of the holder's
+bandwidth. The holder therefore delegates each stripe to a member that stores one of the inputs, and
+computes locally only if that fails.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from dynamo.kernel.storage.disk.chunks import digest_of, verify
 from dynamo.runtime.memory_budget import MemoryLease
 
 COMPUTE_S = 2 * SILENT_S
-"""Seconds that another member may take to compute a chunk."""
+"""The timeout of `ComputeChunk`, in seconds."""
 
 
 class Made(NamedTuple):
-    """The part of one stripe that belongs to a fragment."""
+    """A fragment's chunk of one stripe."""
 
     digest: bytes = b""
     data: bytes = b""
-    """Both are empty if a short last stripe has no chunk for this fragment."""
+    """Empty, like `digest`, if a short last stripe has no chunk for this fragment."""
 
     sizes: Sequence[int] = ()
     """For parity, the lengths of the stripe's data chunks."""
@@ -47,12 +47,12 @@ class Made(NamedTuple):
 
 @attrs.define(eq=False)
 class Stripes:
-    """The work on single stripes, for this member's fragments and for those of others."""
+    """Computes stripe chunks for local builds and for peers."""
 
     readers: Readers
 
     async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> Made:
-        """Return a fragment's part of the stripe `number`, verified. Raises as the reader does."""
+        """Return a fragment's verified chunk of stripe `number`. Raises `MissingChunks`."""
         k, index = fragment.k, fragment.index
         digests = fragment.chunks[number * k : (number + 1) * k]
         may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
@@ -73,7 +73,7 @@ class Stripes:
     async def _get(
         self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
     ) -> Made | None:
-        """Return a chunk of the stripe with these data chunks, if one member sends it."""
+        """Have one member read or compute chunk `index` of a stripe. Return None on failure."""
         if len(chunks) <= index < k:
             return Made()
         if index < k and reader.holders_of(chunks[index]):
@@ -93,7 +93,7 @@ class Stripes:
         return None
 
     async def compute_for_peer(self, op: ComputeChunk) -> ComputedReply:
-        """Answer a member that lacks a chunk. Raises `MissingChunks` if a source sends nothing."""
+        """Handle `ComputeChunk`. Raises `MissingChunks` if an input is unavailable."""
         indexes, view = [source.index for source in op.sources], self.readers.plans.view
         if not 0 < len(set(indexes)) == len(indexes) <= op.k <= K_MAX or not all(
             0 <= index < op.k + M_MAX for index in (op.index, *indexes)
@@ -112,16 +112,16 @@ class Stripes:
             return await self.readers.in_thread(partial(_compute_for_peer, op, known))
 
     async def _take_memory(self, k: int) -> MemoryLease:
-        """Wait for the memory of a stripe, of ISA-L's copy of it, and of the result."""
+        """Reserve memory for a stripe, ISA-L's copy of it, and the result."""
         return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
 
 
 def _known_cut(
     reader: FragmentReader, fragment: Fragment, last: tuple[bytes, ...]
 ) -> tuple[bool, Cut | None]:
-    """Return True if other fragments have told how the last stripe lies, and its cut.
+    """Return whether other fragments reveal the last stripe's layout, and its split if any.
 
-    They may be of another code, or of another content with these chunks. So the rule decides.
+    They may belong to another scheme or version, so they are checked against the split rule.
     """
     length = partial(longest_chunk, fragment.k, fragment.stripes)
     for cut in reader.cuts:
@@ -134,9 +134,9 @@ def _known_cut(
 def _find_helper(
     reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
 ) -> tuple[str, ComputeChunk] | None:
-    """Return a member that has as much of a stripe as any, and the request for it.
+    """Return the member with the most inputs of a stripe, and the request to send it.
 
-    Return None if too little is known to be within reach.
+    Return None if too few inputs are reachable.
     """
     names, stripes = dict(enumerate(chunks)), reader.stripes_of(k, chunks)
     sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
@@ -158,7 +158,7 @@ def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedRepl
     if op.index < op.k:
         behind_the_end = dict.fromkeys(range(len(known), op.k), b"")
         return ComputedReply(compute(known | behind_the_end, op.index)[: op.size])
-    # Parity has no name yet that would show a wrong byte.
+    # New parity has no known digest to check against, so verify its inputs.
     chunks = [verify(source.digest, known[source.index]) for source in op.sources]
     parity = make_parity(chunks, op.k, op.index)
     return ComputedReply(parity, digest_of(parity), tuple(map(len, chunks)))

@@ -1,8 +1,7 @@
-"""Measures the disk space that this member's fragments take, for each bucket.
+"""Measures the disk usage of this member's fragments per bucket, on demand.
 
-A measurement reads the bucket's fragment rows, and then the sizes of a sample of their chunk files.
-It begins only when somebody asks for the result. A small bucket is measured at once. A large one is
-measured in the background, and the previous result is used meanwhile.
+A measurement reads the fragment rows, then the sizes of a sample of chunk files. Large buckets are
+measured in the background, and the previous result is served meanwhile.
 """
 
 from __future__ import annotations
@@ -25,17 +24,17 @@ from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 READS_PER_STEP, CHUNKS_PER_STEP = 64, 10_000
-"""The rows or chunk files that one step reads, and the chunks after which it takes no more rows."""
+"""Limits per step: rows or files read, and chunks listed in those rows."""
 
 PROMPT_STEPS, PROMPT_S = 16, 0.5
-"""The steps and the seconds that a caller waits for a new result."""
+"""How long a caller waits for a new result, in steps and in seconds."""
 
 REST_PER_STEP_S = 0.5
 """Seconds for which a result is reused, for each step that it took beyond `PROMPT_STEPS`."""
 
 
 class Measured(NamedTuple):
-    """The result for one bucket."""
+    """The measured disk usage of one bucket."""
 
     terms: Terms
     usage: FragmentUsage
@@ -43,7 +42,7 @@ class Measured(NamedTuple):
     """The additional bytes that these fragments take after their conversion to a smaller k."""
 
     free: int | None
-    """The free space of the disk at that time."""
+    """The disk's free bytes when the measurement ended."""
 
 
 @attrs.define(eq=False)
@@ -53,12 +52,12 @@ class _Measurement:
     plan: CodePlan
     records: RecordStore
     commits: int
-    """The number of commits when it began."""
+    """The store's commit count when the measurement began."""
 
     steps: int = 0
     _cursor: bytes | None = b""
     _held: ChunkSample[tuple[bool, float]] = attrs.field(factory=ChunkSample)
-    """The chunks of fragments: True for data, and the growth for each of their bytes."""
+    """Sampled fragment chunks: whether each is data, and its relative growth on conversion."""
 
     _replicas: ChunkSample[float] = attrs.field(factory=ChunkSample)
     """The chunks that this member would keep without erasure coding, with their lengths."""
@@ -112,7 +111,7 @@ class _Measurement:
 
 @attrs.define(eq=False)
 class UsageMeter:
-    """The measurements of one member."""
+    """Runs and caches this member's usage measurements."""
 
     plans: Plans
     clock: IReactorTime

@@ -1,8 +1,7 @@
-"""Keeps chunks that a download still needs, although their file may have been replaced meanwhile.
+"""Pins the chunks of running downloads, so that an overwrite or delete does not free them.
 
-The node that serves the download tells every owner which chunks it still needs. It repeats that
-while the download lasts (`dynamo.kernel.coordinator.bodies.downloads`). Downloads and uploads that
-fall silent keep nothing any more.
+The coordinator acquires and renews the lease (`dynamo.kernel.coordinator.bodies.downloads`). The
+pins of abandoned downloads and uploads expire.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 
 LOOK_S = 15.0
-"""Seconds between two checks for downloads and uploads that have not been heard of for too long."""
+"""Seconds between checks for expired pins."""
 
 SECONDS_MAX = 3600.0
-"""The longest time for which one request can keep chunks."""
+"""The maximum duration of a lease."""
 
 UPLOADING_S = 0.5
-"""Seconds after its last chunk for which an upload counts as under way."""
+"""Seconds after its last chunk for which an upload counts as active."""
 
 CHUNKS_AT_ONCE = 1000
 """Chunks that are looked for between two commits. A large file has hundreds of thousands."""
@@ -55,7 +54,6 @@ class ChunkKeeper:
         self._uploaded_at = self.clock.seconds()
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        """Return the handler of each request that other nodes may send."""
         return {ChunksKeep: lambda op: Deferred.fromCoroutine(self._keep(op))}
 
     async def _keep(self, op: ChunksKeep) -> PeerReply:

@@ -1,11 +1,9 @@
-"""Shares: the number of partition copies that each member should hold.
+"""Computes each member's share: the number of partition replicas that it should hold.
 
-A member's share is proportional to its weight, within two limits. A node holds at most one copy of
-a partition. The copies of a partition are spread over the zones as evenly as the sizes of the zones
-allow. Copies that a zone or node cannot take are divided among the others by weight.
+Shares are proportional to weight, except that a node holds at most one replica of a partition, and
+replicas are spread evenly over zones. Any excess is redistributed by weight.
 
-All nodes must compute the same shares. So only float operations are used that are rounded the same
-way on all machines.
+All nodes must agree, so only exactly rounded floating-point operations are used.
 """
 
 from __future__ import annotations
@@ -14,14 +12,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 _HALVINGS = 100
-"""Most steps of the bisection. It ends earlier if no float lies between its bounds."""
+"""The maximum number of bisection steps."""
 
 
 class ZoneSpread(NamedTuple):
-    """The spread of a partition's copies over the zones.
-
-    Zones are numbered in the order of their names.
-    """
+    """Per-zone bounds on a partition's replicas. Zones are numbered in name order."""
 
     zone_of: list[int]
     """Zone number of each member."""
@@ -30,20 +25,16 @@ class ZoneSpread(NamedTuple):
     """Number of members in each zone."""
 
     low: list[int]
-    """Fewest copies of a partition that each zone must hold."""
+    """The minimum number of replicas in each zone."""
 
     high: list[int]
-    """Most copies of a partition that each zone may hold."""
+    """The maximum number of replicas in each zone."""
 
 
 def spread_over_zones(zones: Sequence[str], copies: int) -> ZoneSpread:
-    """Return how many of `copies` copies belong in each zone.
+    """Distribute `copies` replicas round-robin over the zones, skipping exhausted ones.
 
-    `zones` has the zone of each member. `copies` is at most the number of members.
-
-    Each zone takes one copy in turn, until all copies are placed or the zone has no more nodes.
-    `low` counts the complete rounds. If the last round is incomplete, some zones hold one copy
-    more, up to `high`.
+    `zones` has each member's zone. `copies` must not exceed the number of members.
     """
     numbers = {zone: number for number, zone in enumerate(sorted(set(zones)))}
     zone_of = [numbers[zone] for zone in zones]
@@ -59,10 +50,9 @@ def spread_over_zones(zones: Sequence[str], copies: int) -> ZoneSpread:
 def target_copies(
     weights: Sequence[float], spread: ZoneSpread, partitions: int, copies: int
 ) -> list[float]:
-    """Return the number of copies that each member should hold.
+    """Return each member's share of the `partitions * copies` replicas.
 
-    The numbers add up to `partitions * copies`. `weights` has the positive weight of each member.
-    `spread` comes from `spread_over_zones` with the same `copies`.
+    `weights` must be positive, and `spread` must be computed for the same `copies`.
     """
     zones = range(len(spread.sizes))
     members: list[list[int]] = [[] for _ in zones]
@@ -97,7 +87,7 @@ def split_by_weight(
     """
     bounds = list(zip(weights, lows, highs, strict=True))
 
-    # `level` is the number of copies for each unit of weight.
+    # `level` is the number of replicas per unit of weight.
     def parts(level: float) -> list[float]:
         return [min(max(level * weight, low), high) for weight, low, high in bounds]
 

@@ -1,8 +1,7 @@
-"""Hosts with disks: the share of each host, and the disk that keeps each partition.
+"""Weights multi-disk hosts by capacity, and assigns their partitions to disks.
 
-Each disk is a member with a size. A host gets copies by the sum of its sizes, and divides them
-exactly by size, because the cluster is full when its first disk is. Rendezvous hashing decides
-which partitions a disk gets, so that few of them move when a disk comes or goes.
+A host divides its partitions exactly by disk size, because the cluster is full when its first disk
+is. Rendezvous hashing limits data movement when a disk is added or removed.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ from dynamo.kernel.hosts import PROCESSES_MAX, divide_partitions
 
 
 def weigh_hosts(weights: Sequence[float], sizes: Sequence[int]) -> list[float]:
-    """Return the weights by which hosts get copies. A host without disks has the size 0.
+    """Return the hosts' effective weights.
 
-    The hosts with disks pool their weights, and divide them by size. The others keep theirs.
+    Hosts with disks pool their weights and divide them by capacity. Others (size 0) keep theirs.
     """
     pool = fsum(weight for weight, size in zip(weights, sizes, strict=True) if size)
     whole = sum(sizes)
@@ -51,7 +50,7 @@ def divide_by_size(
 
 
 def _apportion(count: int, sizes: Sequence[int]) -> list[int]:
-    """Divide `count` by size, so that the fullest disk is as empty as it can be (D'Hondt)."""
+    """Divide `count` by size, minimizing the utilization of the fullest disk (D'Hondt)."""
     whole = sum(sizes)
     quotas = [count * size // whole for size in sizes]
     usable = [disk for disk, size in enumerate(sizes) if size]
@@ -62,10 +61,10 @@ def _apportion(count: int, sizes: Sequence[int]) -> list[int]:
 
 @lru_cache(maxsize=2 * PROCESSES_MAX)
 def _scores(partitions: int, place: int) -> tuple[list[float], list[float]]:
-    """Return the score of a place for each partition, and the lowest score of all places up to it.
+    """Return a disk slot's score per partition, and the minimum over all slots up to this one.
 
-    The lowest score wins. It is that of the process to which `divide_partitions` gives the
-    partition. So the processes of a host keep their partitions when they become its first disks.
+    The lowest score wins. The winner matches `divide_partitions`, so a host's processes keep their
+    partitions when they become its first disks.
     """
     random = hashlib.shake_128(b"dynamo disk %d" % place).digest(4 * partitions)
     draws = [number / 2**32 for number in struct.unpack(f"<{partitions}I", random)]

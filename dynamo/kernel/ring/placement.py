@@ -1,20 +1,17 @@
-"""Choose the owners of all partitions.
+"""Chooses the owners of all partitions.
 
-The result depends only on the members' names, zones and weights, on the number of partitions and on
-the number of copies. If two rules conflict, the earlier one wins:
+The result depends only on the members' names, zones and weights, the partition count and the
+replication factor. The rules, by priority:
 
-1. The copies of a partition lie on different nodes.
-2. They are spread over the zones as evenly as the sizes of the zones allow.
-3. No node holds more copies than its cap. The cap is `CAP` times the node's share
-   (`dynamo.kernel.ring.capacity`), or a little more if the share is small. It is exceeded only if
-   no exchange of two copies helps.
-4. Each partition takes the first nodes of its *walk*, which is its own order of all nodes. So if a
-   node joins or leaves, little data moves besides its own.
+1. A partition's replicas are on different nodes.
+2. They are spread over the zones as evenly as the zone sizes allow.
+3. No node exceeds its load cap, about `CAP` times its share (`dynamo.kernel.ring.capacity`), unless
+   no swap of two replicas can avoid that.
+4. Each partition takes its top-ranked nodes (`dynamo.kernel.ring.rendezvous`), which minimizes data
+   movement when a node joins or leaves.
 
-Walks come from rendezvous hashing (`dynamo.kernel.ring.rendezvous`). Caps follow Mirrokni, Thorup
-and Zadimoghaddam, "Consistent hashing with bounded loads" (2016). Fixed partitions are strategy 3
-in Dynamo §6.2. Only integers and exactly rounded float operations are used, so that all machines
-get the same result.
+Caps follow Mirrokni, Thorup and Zadimoghaddam, "Consistent hashing with bounded loads" (2016). Only
+integers and exactly rounded floating-point operations are used, so all machines agree.
 """
 
 from __future__ import annotations
@@ -29,30 +26,29 @@ from dynamo.kernel.ring.capacity import ZoneSpread, spread_over_zones, target_co
 from dynamo.kernel.ring.rendezvous import Scored, rank_nodes, rates
 
 CAP = 1.05
-"""Highest load of a node in relation to its share, if nodes hold 100 copies or more on average."""
+"""The maximum ratio of a node's load to its share, if nodes average at least 100 replicas."""
 
 _WALK_PER_COPY = 16
-"""In large rings, a walk has about this many nodes for each copy. Ranking all would take too
-long."""
+"""For speed, rankings in large rings are truncated to about this many nodes per replica."""
 
 _EXCHANGES_FAILED_MAX = 64
-"""Failed searches for an exchange of copies after which caps are exceeded without a search."""
+"""After this many failed searches for a replica swap, load caps are exceeded without searching."""
 
 
 class Placement(NamedTuple):
-    """The owners of all partitions. Nodes are numbers, in the order of their names."""
+    """The owners of all partitions. Nodes are numbered in name order."""
 
     owners: list[tuple[int, ...]]
     """The owners of each partition, best first."""
 
     walks: list[array[int]]
-    """The walk of each partition, best node first. In a large ring it has only the first nodes."""
+    """Each partition's rendezvous ranking, best node first. Truncated in large rings."""
 
     shares: list[float]
-    """The number of copies that each node should hold."""
+    """The target number of replicas on each node."""
 
     held: list[int]
-    """The number of copies that each node does hold."""
+    """The actual number of replicas on each node."""
 
 
 def place_partitions(
@@ -83,12 +79,12 @@ def place_partitions(
             owners = _arrange(assignment)
             orders = [array("I", map(itemgetter(1), walk)) for walk in assignment.walks]
             return Placement(owners, orders, wanted, assignment.load)
-        # The walks were too short, so rank more nodes.
+        # The rankings were too short, so rank more nodes.
         per_copy *= 2
 
 
 def _cap(share: float, mean: float, partitions: int) -> int:
-    """Return the number of copies that a node may hold at most."""
+    """Return the maximum number of replicas for a node with this share."""
     if mean >= 100:
         return min(partitions, floor(share * CAP + 1e-9))
     # Random loads deviate by the square root of their mean. At a mean of 100 this equals `CAP`.
@@ -96,11 +92,10 @@ def _cap(share: float, mean: float, partitions: int) -> int:
 
 
 class _Assignment:
-    """The owners while they are being chosen.
+    """The working state of the placement algorithm.
 
-    At first, each partition takes the first nodes of its walk. Then each node above its cap gives
-    up the copies for which it has the worst scores. Each of these copies goes to a node with room,
-    and the best scores are served first.
+    Each partition first takes its top-ranked nodes. Nodes above their cap then shed their
+    worst-scoring replicas, which go to nodes below their cap in score order.
     """
 
     def __init__(
@@ -117,7 +112,7 @@ class _Assignment:
         self.caps = [_cap(share, mean, len(walks)) for share in wanted]
 
     def settle(self) -> bool:
-        """Choose all owners. Return False if the walks are too short for this."""
+        """Choose all owners. Return False if the rankings are too short."""
         holds: list[list[tuple[float, int]]] = [[] for _ in self.load]
         for partition, walk in enumerate(self.walks):
             first = self._first(walk)
@@ -129,7 +124,7 @@ class _Assignment:
         short: list[int] = []
         for node, held in enumerate(holds):
             held.sort()
-            # Copies are sorted by score, so the node keeps the best ones.
+            # The node keeps its best-scoring replicas.
             for _, partition in held[self.caps[node] :]:
                 self.owners[partition].remove(node)
                 short.append(partition)
@@ -137,7 +132,7 @@ class _Assignment:
         return self._refill(sorted(set(short)))
 
     def _first(self, walk: list[Scored]) -> list[Scored] | None:
-        """Return the first nodes of a walk that the zones allow. None if the walk is too short."""
+        """Return the top-ranked nodes that satisfy the zone rule, or None if there are too few."""
         if len(walk) < self.copies:
             return None
         if not self.zoned:
@@ -157,10 +152,7 @@ class _Assignment:
         return [scored for _, scored in rounds[: self.copies]]
 
     def _refill(self, short: list[int]) -> bool:
-        """Find new owners for partitions that lack some.
-
-        Return False if the walks are too short.
-        """
+        """Reassign the shed replicas. Return False if the rankings are too short."""
         offers = [
             (score, partition, node) for partition in short for score, node in self.walks[partition]
         ]
@@ -174,7 +166,7 @@ class _Assignment:
                 if failed < _EXCHANGES_FAILED_MAX and self._exchange(partition):
                     continue
                 failed += 1
-                # No node has room, so take the one that exceeds its share least.
+                # All nodes are at their cap, so take the least overloaded one.
                 allowed = [n for _, n in self.walks[partition] if self._allowed(partition, n)]
                 if not allowed:
                     return False
@@ -203,14 +195,14 @@ class _Assignment:
         zone = zone_of[node]
         if counts[zone] < low[zone]:
             return True
-        # Other zones still need some of the missing copies.
+        # Reserve replicas for the zones that are below their minimum.
         owed = sum(max(0, least - count) for least, count in zip(low, counts, strict=True))
         return counts[zone] < high[zone] and lacking > owed
 
     def _exchange(self, partition: int) -> bool:
-        """Make room on a full node by moving one of its other partitions to another node.
+        """Give the partition to a node at its cap, moving another of its replicas elsewhere.
 
-        Return False if no full node can take the partition this way.
+        Return False if no such swap exists.
         """
         for _, node in self.walks[partition]:
             if not self._allowed(partition, node):
@@ -243,11 +235,10 @@ class _Assignment:
 
 
 def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
-    """Put the owners of each partition in order.
+    """Order each partition's owners so that every node holds each position equally often.
 
-    A bucket with k copies uses the first k owners only. So for every k, each node should be among
-    the first k owners in a fair part of its partitions. Different zones come first, then the order
-    of the walk counts.
+    This balances buckets with a lower replication factor, which use only the first owners. Distinct
+    zones take priority over rank.
     """
     copies, zone_of = assignment.copies, assignment.spread.zone_of
     among = [[0] * len(assignment.load) for _ in range(copies)]

@@ -1,13 +1,11 @@
-"""Choose the nodes to ask for a key or for a listing, given which nodes are healthy.
+"""Selects the nodes for a key or a listing, given which nodes are healthy.
 
-For a key, this is Dynamo's preference list (§4.6). It has the first N healthy nodes in the ring's
-ranking. If an owner is down, the next healthy node becomes its fallback and stores its copy with a
-hint. If no fallback is left, the coordinator stores the hint.
+A key's preference list (Dynamo §4.6) has the first N healthy nodes of its partition's ranking. The
+fallback for a down owner stores the replica with a hint. Without a fallback, the coordinator stores
+the hint.
 
-A listing needs all partitions, because the keys of a bucket are spread over all of them.
-`covering_nodes` picks a small set of nodes that together answer R times for each partition. Only
-owners count, because a fallback lacks everything written before its owner went down. If a partition
-has fewer than R healthy owners, all of its targets are asked, including fallbacks.
+A listing needs R responses for every partition, so `covering_nodes` picks a small covering set of
+owners. Fallbacks lack older data, and are used only if fewer than R owners are healthy.
 """
 
 from __future__ import annotations
@@ -22,11 +20,11 @@ from dynamo.kernel.quorum.counting import JointQuorum, majority
 
 
 class Target(NamedTuple):
-    """A node to ask."""
+    """A node that receives a request."""
 
     name: str
     fallback_for: str = ""
-    """The absent owner that this node replaces, "" if the node is an owner itself."""
+    """The down owner that this node stands in for, or "" if the node is an owner."""
 
 
 @attrs.frozen
@@ -37,19 +35,19 @@ class PreferenceList:
     """The first N members of the ring's ranking, healthy or not."""
 
     targets: tuple[Target, ...]
-    """The nodes to ask, in this order."""
+    """The nodes to contact, in order of preference."""
 
     missed: tuple[str, ...]
-    """Absent owners that are not asked and have no fallback."""
+    """Down owners that have no fallback."""
 
     more_fallbacks: tuple[str, ...]
-    """Further healthy nodes, to be asked if a target fails or is late."""
+    """Spare healthy nodes, used if a target fails or is slow."""
 
     all_healthy: bool = False
     """True if all owners are healthy. They are then the targets."""
 
     second_ring: PreferenceList | None = None
-    """The same list for the second ring, which writes must reach as well while the ring changes."""
+    """During a ring change, the preference list in the other ring, which writes must also reach."""
 
     @cached_property
     def by_ring(self) -> tuple[PreferenceList, ...]:
@@ -58,12 +56,11 @@ class PreferenceList:
 
     @cached_property
     def all_owners(self) -> tuple[str, ...]:
-        """Return the owners in all rings."""
         return tuple(dict.fromkeys(name for half in self.by_ring for name in half.owners))
 
     @cached_property
     def majorities(self) -> JointQuorum:
-        """Return the quorum of most owners in each ring."""
+        """The quorum that requires a majority of the owners in each ring."""
         groups = [frozenset(half.owners) for half in self.by_ring]
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
@@ -78,11 +75,10 @@ class PreferenceList:
         return tuple(dict.fromkeys(t.name for half in self.by_ring for t in half.targets))
 
     def owners_to_hint(self, coordinator: str) -> list[str]:
-        """Return the absent owners for which the coordinator stores a hint.
+        """Return the owners for which the coordinator must store a hint.
 
-        These are the owners without a fallback, and those that the coordinator itself replaces. If
-        the coordinator is neither a target nor an owner, it adds a hint for the first owner. Its
-        own copy has to go there.
+        These are down owners that have no fallback, or whose fallback is the coordinator. If it is
+        neither target nor owner, it also hints the primary owner, to hand off its local replica.
         """
         if self.all_healthy and self.second_ring is None and coordinator in self.owners:
             return []
@@ -107,11 +103,10 @@ class PreferenceList:
 
     @cached_property
     def _quorums(self) -> dict[int, JointQuorum]:
-        """Return the quorums made so far, by W. One list serves many writes."""
+        """A cache of write quorums by W."""
         return {}
 
     def target(self, name: str) -> Target | None:
-        """Return the target with this name, or None."""
         for target in self.targets:
             if target.name == name:
                 return target
@@ -125,11 +120,10 @@ def make_preference_list(
     strict: bool,
     doubtful: Callable[[str], bool] = lambda name: False,
 ) -> PreferenceList:
-    """Return the preference list for `n` copies.
+    """Return the preference list for `n` replicas from a partition's `ranking`.
 
-    `ranking` is the ring's order of nodes for the partition. `strict` allows no fallbacks.
-    `doubtful` is True for a node that is suspect or did not answer lately. Such an owner is asked
-    too, after the healthy ones, and gets a fallback at once.
+    `strict` disables fallbacks. An owner that is `doubtful` (suspect or recently unresponsive) gets
+    a fallback, but is still contacted last.
     """
     owners = tuple(ranking[:n])
     if all(healthy(name) for name in owners):
@@ -166,11 +160,10 @@ def covering_nodes(
     first: str,
     failed: Set[str] = frozenset(),
 ) -> tuple[str, ...] | None:
-    """Return nodes that together answer `r` times for each partition.
+    """Return nodes that cover each partition `r` times, or None if too few are healthy.
 
-    Returns None if there are too few healthy nodes. `rankings` has the ranking of each partition.
-    `first` is the local node. It is preferred, because asking it costs nothing. The healthy nodes
-    in `failed` are not asked, and no fallback takes their place, because it has none of their data.
+    The local node `first` is preferred. Nodes in `failed` are skipped without a fallback: they are
+    considered healthy, so no fallback has received their writes.
     """
     lacking = [0] * len(rankings)
     serves: dict[str, list[int]] = {}
@@ -196,10 +189,7 @@ def covering_nodes(
 
 
 def _choose(lacking: list[int], serves: dict[str, list[int]], chosen: set[str], first: str) -> None:
-    """Add nodes to `chosen` until each partition has enough.
-
-    Each step takes the node that helps most.
-    """
+    """Extend `chosen` by greedy set cover until no partition lacks a response."""
     while any(left > 0 for left in lacking):
         gains = {
             name: sum(1 for p in partitions if lacking[p] > 0)

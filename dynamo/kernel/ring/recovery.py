@@ -1,17 +1,11 @@
-"""Track which data of other owners a node has compared or recovered.
+"""Tracks anti-entropy and recovery progress for each (partition, peer) pair, in memory.
 
-`ExchangeHistory` remembers when each partition was last equal on this node and another owner.
-Anti-entropy and `GET /v1/repair` use it.
+`ExchangeHistory` records when a pair was last in sync, in wall clock time.
 
-`RecoveryProgress` is for a node that lost its disk, or that becomes an owner. Such a node lacks
-data that it owns, and must not answer that a key does not exist. So it keeps a list of pairs, each
-of a partition and another owner. A pair is *complete* once the node has pulled all that the other
-owner held at one moment after the loss. Newer writes arrive in the usual way. Until a pair is
-complete, an answer of this node counts only together with an answer of the other owner.
-
-Nothing here survives a restart. After that, pairs are compared again, which takes little time if
-nothing is missing. `ExchangeHistory` has wall clock times, in seconds since the epoch.
-`RecoveryProgress` has those of a monotonic clock.
+`RecoveryProgress` serves a node that lost its disk or became an owner, and must not report keys as
+absent. A pair is *complete* once the node has pulled everything that the peer held at some point
+after the loss. Until then, the node's response to a read counts only together with that peer's. It
+uses monotonic time.
 """
 
 from __future__ import annotations
@@ -23,13 +17,13 @@ import attrs
 import msgspec
 
 Pair = tuple[int, str, int]
-"""A partition, another owner, and a number of copies. Only buckets with this number of copies are
-compared."""
+"""(partition, other owner, replication factor). Each replication factor has its own Merkle
+trees."""
 
 
 @attrs.define
 class Exchange:
-    """Result of the last comparison of a pair."""
+    """The result of the last Merkle comparison of a partition with one peer."""
 
     at: float
     """Time of the comparison."""
@@ -38,13 +32,13 @@ class Exchange:
     """Time when the pair was last equal, None if it never was."""
 
     differing: int = 0
-    """Number of keys that still differ after a second look."""
+    """The number of keys that still differed when checked again."""
 
     misses: int = 0
     """Number of comparisons since the pair was last equal."""
 
     is_exhausted: bool = False
-    """True if a repair has brought all keys but those that cannot be repaired."""
+    """True if only unrepairable keys still differ."""
 
 
 class ExchangeHistory:
@@ -57,10 +51,9 @@ class ExchangeHistory:
         """Rises whenever the result of `is_settled` may have changed for a pair."""
 
     def record_comparison(self, pair: Pair, at: float, equal: bool) -> None:
-        """Note a comparison of roots.
+        """Record a comparison of Merkle roots.
 
-        The first difference may come from a write in progress. A second one in a row means that at
-        least one key differs.
+        One mismatch may be an in-flight write. Two in a row count as a differing key.
         """
         known = self._pairs.get(pair)
         if known is None:
@@ -75,22 +68,18 @@ class ExchangeHistory:
                 known.differing = max(known.differing, 1)
 
     def forget(self, copies: int) -> None:
-        """Forget the comparisons of all trees for this number of copies, because they have got
-        other keys."""
+        """Discard the results for a replication factor, whose trees now cover different keys."""
         for pair in [pair for pair in self._pairs if pair[2] == copies]:
             del self._pairs[pair]
         self.version += 1
 
     def is_settled(self, pair: Pair) -> bool:
-        """Return True if both nodes were once equal, but for keys that cannot be repaired."""
+        """Return True if the pair has ever been in sync, apart from unrepairable keys."""
         known = self._pairs.get(pair)
         return known is not None and (known.equal_at is not None or known.is_exhausted)
 
     def record_unrepaired(self, pair: Pair, keys: int, *, may_succeed: bool = False) -> None:
-        """Note how many keys of a compared pair could not be repaired.
-
-        `may_succeed` is True if one of them can probably be repaired later.
-        """
+        """Record how many keys were not repaired. `may_succeed` is True if a retry may help."""
         known = self._pairs.get(pair)
         if known is not None:
             self.version += known.is_exhausted == may_succeed
@@ -109,7 +98,7 @@ class ExchangeHistory:
         return min([t for t in times if t is not None]) if times and None not in times else None
 
     def differing(self, pairs: list[Pair]) -> int:
-        """Return the number of keys that are known to differ in these pairs. There may be more."""
+        """Return a lower bound on the number of differing keys in these pairs."""
         return sum(known.differing for p in pairs if (known := self._pairs.get(p)))
 
 
@@ -127,14 +116,14 @@ class Progress(msgspec.Struct, frozen=True):
 
     bytes_per_second: float
     seconds_left: float | None
-    """Expected time until it ends, None if unknown."""
+    """The estimated remaining time, or None if unknown."""
 
     waits_for: str = ""
     """Reason why the recovery waits, "" if it can continue."""
 
 
 class RecoveryProgress:
-    """The pairs of the node `me`, and which of them are complete."""
+    """Tracks which partitions the node `me` has pulled from which other owners."""
 
     def __init__(self, me: str) -> None:
         self._me = me
@@ -149,9 +138,9 @@ class RecoveryProgress:
         self.seconds_left: Callable[[], float | None] = lambda: None
         """Returns the expected time until all pairs are complete, None if unknown."""
         self.has_room = True
-        """False if the disk of this node was full when it last copied something."""
+        """False if the last transfer failed because the local disk was full."""
         self.waits_for = ""
-        """Sentences that say what the recovery waits for, "" if it can continue."""
+        """Why the recovery is blocked, or ""."""
 
     def expect(self, pairs: Iterable[Pair]) -> None:
         """Set the pairs that must become complete. Pairs that are complete already stay so."""
@@ -169,7 +158,7 @@ class RecoveryProgress:
         self._incomplete = None
 
     def mark_complete(self, pair: Pair) -> None:
-        """Note that all data of the pair's other owner is here."""
+        """Record that the partition has been pulled completely from the pair's peer."""
         self._complete.add(pair)
         if self._incomplete is not None and pair in self._incomplete.get(pair[0], ()):
             self._incomplete[pair[0]].remove(pair)
@@ -177,7 +166,6 @@ class RecoveryProgress:
                 del self._incomplete[pair[0]]
 
     def is_complete(self, pair: Pair) -> bool:
-        """Return True if all data of the pair's other owner is here."""
         return pair in self._complete
 
     def owners_with_missed_writes(
@@ -214,10 +202,7 @@ class RecoveryProgress:
         return len(self._complete)
 
     def incomplete_pairs(self) -> Iterator[list[Pair]]:
-        """Return the incomplete pairs of each partition.
-
-        Use them before the next pair completes.
-        """
+        """Iterate over each partition's incomplete pairs. `mark_complete` invalidates this."""
         return iter((self._incomplete or {}).values())
 
     def tenths(self) -> int:
@@ -225,12 +210,11 @@ class RecoveryProgress:
         return 10 * self.complete_partitions // self._partitions if self._partitions else 0
 
     def sample(self, now: float) -> None:
-        """Note the bytes received up to `now`, to measure the rate."""
+        """Sample the received byte count, to measure the transfer rate."""
         if not self._samples or now - self._samples[-1][0] >= 1.0:
             self._samples.append((now, self.bytes))
 
     def progress(self, now: float) -> Progress:
-        """Return the progress at the time `now`."""
         rate = 0.0
         if self._samples:
             since, size = self._samples[0]

@@ -27,7 +27,6 @@ from typing import NamedTuple
 from dynamo.kernel.ring.capacity import ZoneSpread
 
 LN_2 = 0.6931471805599453
-"""Natural logarithm of 2."""
 
 _ALMOST_ONE = 1 - 1e-9
 
@@ -36,24 +35,23 @@ Scored = tuple[float, int]
 
 
 class Rate(NamedTuple):
-    """The strength with which a node is drawn to partitions."""
+    """A node's effective weight in rendezvous hashing."""
 
     sure: bool
-    """True if each partition needs this node, or a node of its zone. It then comes before all
-    others."""
+    """True if every partition needs this node or its zone. Such nodes rank first."""
 
     rate: float
     """Nodes with a higher rate come first more often."""
 
 
 def rates(wanted: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
-    """Return the rates at which nodes end up with about `wanted` copies each.
+    """Return the rates that give each node about its `wanted` number of replicas.
 
-    A node that should hold a part p of all partitions gets the rate -ln(1 - p). It is then among
-    the first few of a walk with a probability close to p.
+    A node that should hold a fraction p of the partitions gets the rate -ln(1 - p), which makes it
+    an owner with a probability close to p.
 
-    A zone's load has no influence on the rates of its nodes. Otherwise a node that joins a zone
-    would also move partitions to its neighbours there.
+    Rates ignore the zone's load. Otherwise a join would also move partitions between the other
+    nodes of its zone.
     """
     parts = [share / partitions for share in wanted]
     of_zones = [0.0] * len(spread.sizes)
@@ -83,12 +81,9 @@ def minus_ln(x: float) -> float:
 def rank_nodes(
     names: Sequence[str], node_rates: Sequence[Rate], partitions: int, limit: float
 ) -> list[list[Scored]]:
-    """Return the walk of each partition, which is its nodes by rising score.
-
-    Nodes whose E / rate is above `limit` are left out.
-    """
+    """Rank the nodes for each partition by ascending score, omitting scores above `limit`."""
     result: list[list[Scored]] = [[] for _ in range(partitions)]
-    # Mean values of the lowest, second lowest and further ones of Q exponential numbers.
+    # The expected order statistics of Q exponential variables.
     exponential = [0.0]
     for rank in range(partitions):
         exponential.append(exponential[-1] + 1 / (partitions - rank))

@@ -1,14 +1,11 @@
-"""The ring: which nodes own which keys.
+"""The ring, which maps keys to the nodes that own them.
 
-The hash space is cut into Q equal partitions. For each partition, a `Ring` ranks all hosts of the
-cluster. The first ones are its owners, and the others are its fallbacks (Dynamo §4.3, §4.6, and
-§6.2 strategy 3). Of each host, one member stands in that ranking (`dynamo.kernel.hosts`). So no
-host ever has two copies, or answers twice for one quorum.
+The hash space has Q equal partitions, and each ranks all hosts: first its owners, then its
+fallbacks (Dynamo §4.3, §4.6, and §6.2 strategy 3). One member represents each host in a ranking
+(`dynamo.kernel.hosts`), so a host never holds two replicas or counts twice in a quorum.
 
-A ring is computed from its members alone. Nodes that know the same members compute the same ring,
-so no node has to assign ownership. Members that are down stay in the ring. Callers skip them when
-they choose whom to ask (`dynamo.kernel.ring.preference_list`). How owners are chosen is explained
-in `dynamo.kernel.ring.placement`.
+A ring is a pure function of its members (`dynamo.kernel.ring.placement`). Members that are down
+stay in it, and requests skip them (`dynamo.kernel.ring.preference_list`).
 """
 
 from __future__ import annotations
@@ -32,13 +29,13 @@ PARTITIONS_MAX = 2**20
 (`dynamo.config.validation`)."""
 
 _FORMAT = 1
-"""Part of `Ring.version`. Raise it if a code change gives the same members other owners."""
+"""Part of `Ring.version`. Increment it if the placement algorithm changes its results."""
 
 _CACHED_NAMES_MAX = 2_000_000
-"""Names in all cached rankings of a ring, to limit its memory."""
+"""The limit on the total length of a ring's cached rankings."""
 
 POSITIONS_KEPT = 1024
-"""Keys whose hash positions are cached."""
+"""The size of the cache of key hashes."""
 
 
 class RingMember(msgspec.Struct, frozen=True, array_like=True):
@@ -46,17 +43,16 @@ class RingMember(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     zone: str = ""
-    """Failure domain, for example a rack. Copies are spread over zones first."""
+    """The failure domain, such as a rack. Replicas are spread over zones first."""
 
     weight: float = 1.0
     """Capacity in relation to other nodes. It must be above 0."""
 
     size: int = 0
-    """The bytes of its disk (`dynamo.kernel.ring.disk_shares`). If no member of a host has a size,
-    they get equal parts."""
+    """The disk's capacity in bytes. If it is 0 for all members of a host, they get equal shares."""
 
     place: int = 0
-    """It decides which partitions a disk gets. A disk that replaces another one takes its place."""
+    """The disk slot, which selects the disk's partitions. A replacement disk inherits it."""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -68,13 +64,10 @@ class RingMember(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Ring:
-    """The owners and fallbacks of all partitions.
+    """An immutable assignment of owners and fallbacks to all partitions.
 
-    `members` may come in any order, but their names must differ. `partitions` is a power of two and
-    never changes in the life of a cluster. `copies` is the number of owners of each partition, if
-    there are as many hosts. Raises `ValueError` if an argument is out of range.
-
-    A ring does not change after it was made.
+    Member names must be unique. `partitions` is a power of two, fixed for the life of the cluster.
+    `copies` is the default replication factor. Raises `ValueError` for invalid arguments.
     """
 
     def __init__(self, members: Iterable[RingMember], partitions: int, copies: int) -> None:
@@ -91,10 +84,10 @@ class Ring:
             raise ValueError("two members have the same name")
         self._by_host = by_host(self._by_name)
         self.hosts = tuple(self._by_host)
-        """The names of all hosts, sorted. They are also the names of the members that vote."""
+        """The sorted host names, which are also the names of the voting members."""
         self._numbers = {host: number for number, host in enumerate(self.hosts)}
         self.version = _digest(self.members, partitions, copies)
-        """16 hex digits. Two rings with the same version place all data alike."""
+        """A hash of the ring's inputs. Equal versions imply equal placement."""
         self._shift = 64 - (partitions.bit_length() - 1)
         firsts = [self._by_name[names[0]] for names in self._by_host.values()]
         self._zones = [member.zone for member in firsts]
@@ -124,10 +117,9 @@ class Ring:
         return int.from_bytes(position(bucket_id, key), "big") >> self._shift
 
     def ranking(self, partition: int) -> tuple[str, ...]:
-        """Return one member of each host, in the order in which the partition prefers them.
+        """Return one member per host, in the partition's order of preference.
 
-        The owners come first. Fallbacks follow, those in zones with the fewest copies first. Raises
-        `IndexError` if there is no such partition.
+        Owners come first, then fallbacks, starting with the zones that have the fewest replicas.
         """
         ranking = self._rankings.touch(partition)
         if ranking is None:
@@ -136,11 +128,7 @@ class Ring:
         return ranking
 
     def owners(self, partition: int, n: int) -> tuple[str, ...]:
-        """Return the first `n` members of the ranking, or all if there are fewer.
-
-        `n` may differ from `copies`. A bucket with fewer copies keeps them on the first owners. A
-        bucket with more copies uses the first fallbacks as well.
-        """
+        """Return up to `n` leading members of the ranking. `n` may differ from `copies`."""
         owners = self._owners[partition]
         if n > len(owners):
             owners = self.ranking(partition)
@@ -151,7 +139,6 @@ class Ring:
         return [owners for owners in self._owners if not names.isdisjoint(owners)]
 
     def has_member(self, name: str) -> bool:
-        """Return True if the member is in this ring."""
         return name in self._by_name
 
     def members_of(self, host: str) -> tuple[str, ...]:
@@ -166,11 +153,9 @@ class Ring:
         return self._held[self._by_name[name].name]
 
     def share(self, name: str) -> float:
-        """Return the number of partitions that a member should own.
+        """Return a member's target number of partitions (`dynamo.kernel.ring.capacity`).
 
-        It is proportional to the weight, as far as one copy per host and the spread over zones
-        allow. The members of a host divide its share by size, or else equally. Raises `KeyError`
-        if the member is not in the ring.
+        Members divide their host's share by size, or else equally. Raises `KeyError` if unknown.
         """
         size, host = self._by_name[name].size, host_of(name)
         share, whole = self._placed.shares[self._numbers[host]], self._sizes[self._numbers[host]]
@@ -188,7 +173,7 @@ class Ring:
                 yield names, divide_equally(len(names))
 
     def _members_for(self, partition: int, hosts: Iterable[int]) -> tuple[str, ...]:
-        """Return the member for a partition of each of these hosts, which are given as numbers."""
+        """Map host numbers to the members that serve this partition on those hosts."""
         chosen = map(self._processes.__getitem__, hosts)
         return tuple([names[indexes[partition]] for names, indexes in chosen])
 
@@ -199,7 +184,7 @@ class Ring:
         walk = self._placed.walks[partition]
         waiting = [node for node in walk if node not in owners]
         if len(walk) < len(self.hosts):
-            # In a large ring, a walk has only the first nodes. Rank the others by a plain hash.
+            # Rankings are truncated in large rings. Order the other hosts by a plain hash.
             known = {*walk, *owners}
             key = partition.to_bytes(4, "big")
             rest = [n for n in range(len(self.hosts)) if n not in known]
@@ -213,20 +198,17 @@ class Ring:
             zone = self._zones[node]
             rounds.append((counts[zone], index, node))
             counts[zone] += 1
-        # Prefer zones with few copies, then follow the walk.
+        # Prefer zones with fewer replicas, then higher-ranked hosts.
         rounds.sort()
         return self._members_for(partition, [node for _, _, node in rounds])
 
 
 @lru_cache(maxsize=POSITIONS_KEPT)
 def position(bucket_id: bytes, key: bytes) -> bytes:
-    """Return the position of a key in the hash space, 8 bytes.
+    """Return a key's 8-byte position in the hash space.
 
-    Results are cached, because one request needs the position of its key several times.
-
-    Only the part of the key before the first NUL counts. A client's key has no NUL, so this changes
-    nothing for it. A companion of a file, such as a part of an unfinished upload, is stored under
-    the file's key, a NUL and a name of its own. So it lies on the same nodes as the file.
+    Only the part before the first NUL is hashed, and client keys contain none. Internal records
+    such as upload parts append a NUL and a suffix, which co-locates them with their file.
     """
     return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=8).digest()
 

@@ -1,1 +1,1 @@
-"""The rules of erasure codes, without I/O."""
+"""Erasure coding logic without I/O."""

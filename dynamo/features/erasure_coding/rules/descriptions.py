@@ -1,4 +1,4 @@
-"""Sentences about a code and about a file's fragments, for the command and the console."""
+"""Readable descriptions of schemes and fragments, for the CLI and the console."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dynamo.text.phrases import spoken_count, spoken_names
 
 
 def describe_code(plan: CodePlan) -> str:
-    """Return what large files take and survive under a plan, and why if its code is smaller."""
+    """Describe a plan's overhead and fault tolerance, and why k is reduced if it is."""
     return " ".join([*_why_smaller(plan), *_effect(plan)])
 
 
@@ -46,7 +46,7 @@ def _effect(plan: CodePlan) -> Iterator[str]:
 
 
 def describe_zones(plan: CodePlan) -> Iterator[str]:
-    """Yield a sentence if coded files survive the loss of fewer zones than full copies do."""
+    """Yield a warning if the scheme tolerates fewer zone failures than replication."""
     coded, copied = plan.zones_survived()
     if coded < copied:
         zones = spoken_count(coded, "whole zone")
@@ -54,7 +54,7 @@ def describe_zones(plan: CodePlan) -> Iterator[str]:
 
 
 def describe_risk(plan: CodePlan) -> str:
-    """Return why a code is less safe than full copies."""
+    """Explain why a scheme is less fault-tolerant than replication."""
     asked, copies = plan.setting, plan.copies
     if asked.m >= copies - 1:
         return " ".join(describe_zones(plan))
@@ -65,7 +65,7 @@ def describe_risk(plan: CodePlan) -> str:
 
 
 def name_away(members: Collection[str]) -> str:
-    """Return members that are away as part of a sentence. A host that runs is not named as such."""
+    """Format a list of down members, naming the whole host if its primary process is down."""
     named = {host_of(name) if host_of(name) in members else spoken_member(name) for name in members}
     return spoken_names(named)
 
@@ -87,7 +87,7 @@ def count_spare(fragments: Iterable[tuple[int, int]], copies: int) -> int:
 
 
 def describe_file(plan: CodePlan, spare: int, found: Collection[int], *, is_coded: bool) -> str:
-    """Return how a large file lies. `found` has the k of each fragment that is within reach."""
+    """Describe how a large file is stored. `found` has the k of each reachable fragment."""
     if not is_coded:
         if plan.k == 1:
             return ""

@@ -1,6 +1,6 @@
-"""The effect of a change of the ring, of a disk or of a code on the files that are coded.
+"""Predicts how a ring, disk or scheme change affects erasure-coded files.
 
-Sizes are estimates. They assume that files are large, and spread evenly over the partitions.
+Sizes assume that files are large, and spread evenly over the partitions.
 """
 
 from __future__ import annotations
@@ -21,35 +21,35 @@ from dynamo.ops.erasure_coding_forecasts import Forecast, FragmentMoves
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_size
 
 SAMPLED = 1024
-"""Partitions from which the fragments that move are estimated."""
+"""The number of partitions sampled to estimate fragment movement."""
 
 
 class Free(NamedTuple):
-    """The bytes that a member's disk can still take. Members may share a file system."""
+    """A member's free space. Several members may share a file system."""
 
     file_system: str
     bytes: int
 
 
 class _Group(NamedTuple):
-    """Buckets whose fragments lie alike, before and after a change."""
+    """Buckets with the same fragment placement, both before and after a change."""
 
     now: CodePlan
     then: CodePlan
     size: int
     buckets: str
-    """Their names as part of a sentence."""
+    """The bucket names, formatted for a message."""
 
 
 @attrs.frozen(eq=False)
 class CodedFilesForecast(Forecast):
-    """The coded files of all buckets."""
+    """Forecasts data movement and space for the erasure-coded files of all buckets."""
 
     sizes: Mapping[CodePlan, int] = attrs.field(factory=dict)
-    """The bytes that are coded in each bucket that may have some."""
+    """The logical erasure-coded bytes of each bucket."""
 
     owned: Mapping[str, int] = attrs.field(factory=dict)
-    """The part of them whose records each member owns."""
+    """The logical erasure-coded bytes whose records each member owns."""
 
     verified: Mapping[bytes, int] = attrs.field(factory=dict)
     """By bucket id, the host failures that its coded files are verified to survive."""
@@ -92,7 +92,7 @@ class CodedFilesForecast(Forecast):
         return FragmentMoves(round(total), round(most), tuple(notes), tuple(warnings), not overflow)
 
     def overflow(self, new: CodePlan) -> str:
-        """Return a sentence if the coded files of a bucket would not fit with a new code, or ""."""
+        """Return a warning if a bucket's encoded files would not fit under `new`, or ""."""
         old = (plan for plan in self.sizes if plan.bucket_id == new.bucket_id)
         return self._describe_overflow([_Group(plan, new, self.sizes[plan], "") for plan in old])
 
@@ -133,13 +133,13 @@ class CodedFilesForecast(Forecast):
 
 
 def fewest_spare(plan: CodePlan, away: Collection[str]) -> int:
-    """Return how many more holders the worst partition can lose while these members are away."""
+    """Return the further failures that the worst partition survives with these members down."""
     gone = set(away)
     return plan.spare - max(len(gone.intersection(each)) for each in _holders(plan))
 
 
 def shares_of(plan: CodePlan) -> Mapping[str, float]:
-    """Return the room that each member needs for a byte of coded files."""
+    """Return the bytes that each member stores per logical byte of erasure-coded data."""
     return _count_shares(plan.ring, plan.k, plan.terms.holders)
 
 
@@ -162,7 +162,7 @@ def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
 
 
 def _arrivals(now: CodePlan, then: CodePlan) -> dict[str, float]:
-    """Return the bytes that each member gets for a byte of coded files."""
+    """Return the bytes that each member receives in a change, per logical byte."""
 
     def fragments(plan: CodePlan, at: int) -> set[tuple[str, int, int]]:
         holders = arrange(at, plan.ring.owners(at, plan.terms.holders))

@@ -21,12 +21,12 @@ def _times(a: int, b: int) -> int:
 
 @cache
 def _multiples(factor: int) -> bytes:
-    """Return the product of each byte with a factor."""
+    """Return the GF(256) multiplication table for a factor."""
     return bytes(_times(factor, byte) for byte in range(256))
 
 
 def _row(k: int, index: int) -> list[int]:
-    """Return the factors with which the data chunks make up the chunk `index`."""
+    """Return row `index` of the generator matrix."""
     if index < k:
         return [int(j == index) for j in range(k)]
     factors = [1]
@@ -37,7 +37,7 @@ def _row(k: int, index: int) -> list[int]:
 
 @cache
 def _factors(k: int, known: tuple[int, ...], wanted: int) -> list[int]:
-    """Return the factors with which the `known` chunks make up another, by Gaussian elimination."""
+    """Solve for the coefficients that yield chunk `wanted` from the `known` chunks."""
     rows = [list(row) for row in zip(*(_row(k, index) for index in (*known, wanted)), strict=True)]
     for at in range(k):
         pivot = next(n for n in range(at, k) if rows[n][at])
@@ -50,9 +50,9 @@ def _factors(k: int, known: tuple[int, ...], wanted: int) -> list[int]:
 
 
 def compute_plainly(known: Mapping[int, bytes], wanted: int) -> bytes:
-    """Return the chunk `wanted` of a stripe, as long as the longest known one.
+    """Compute chunk `wanted` of a stripe, padded to the longest known chunk.
 
-    `known` has exactly k chunks by their index. Those behind the end of the file are b"".
+    `known` has exactly k chunks by index. Those past the end of the file are b"".
     """
     total = 0
     for factor, chunk in zip(

@@ -1,6 +1,6 @@
-"""The code that a ring allows, and the member that holds each fragment.
+"""Computes a bucket's effective scheme and the holder of each fragment.
 
-All of it is computed, so members that know the same layout and the same bucket agree.
+Both are pure functions of the layout and the bucket, so members agree without coordination.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ from dynamo.kernel.ring.ring import Ring
 
 
 class Terms(msgspec.Struct, frozen=True, array_like=True):
-    """All that the holders of a bucket's fragments depend on. Old terms never come back."""
+    """The parameters that determine a bucket's fragment placement. Earlier values never recur."""
 
     layout: int
     ring: str
     stamps: tuple[int, ...]
-    """Those of the bucket's creation, of its properties and of its code."""
+    """The timestamps of the bucket's creation, properties and scheme."""
 
     k: int
     holders: int
 
 
 def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
-    """Return k and the number of holders that a ring allows for a setting.
+    """Return the effective k and number of holders for a configured scheme.
 
-    k shrinks until there are k+m hosts and, with several zones, no zone needs more than m of them.
-    m never shrinks. If k reaches 1, the holders are the owners, each with a full copy.
+    k is reduced until there are k+m hosts and, with several zones, at most m fragments per zone. m
+    is never reduced. With k = 1, the holders are the owners, and each stores a replica.
     """
     zones = _zone_sizes(ring)
     usable = len(ring.hosts) if len(zones) < 2 else sum(min(n, setting.m) for n in zones.values())
@@ -49,8 +49,8 @@ def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
 def ring_for_fragments(layout: Layout, ring: Ring, second_ring: Ring | None) -> Ring:
     """Return the ring that places fragments.
 
-    A member that leaves has to hand over its fragments first, so then it is the pending ring. One
-    that joins may still go without a word, so it gets fragments when it is in the ring.
+    This is the pending ring if a member is leaving, because it must hand over its fragments first.
+    A join can be cancelled, so a joining member gets fragments only afterwards.
     """
     if layout.stage == "coming" and second_ring is not None:
         is_left = not all(second_ring.has_member(member.name) for member in ring.members)
@@ -60,12 +60,12 @@ def ring_for_fragments(layout: Layout, ring: Ring, second_ring: Ring | None) -> 
 
 @attrs.frozen(eq=False)
 class CodePlan:
-    """The place of all fragments of one bucket."""
+    """A bucket's effective erasure coding scheme and fragment placement."""
 
     bucket: Bucket
     setting: Setting
     copies: int
-    """The number of owners that the bucket asks for."""
+    """The bucket's replication factor."""
 
     ring: Ring
     terms: Terms
@@ -95,18 +95,18 @@ class CodePlan:
 
     @property
     def in_use(self) -> str:
-        """Return the code that the ring allows, as people write it."""
+        """The effective scheme as text, such as "4+2"."""
         return Setting(self.k, self.spare).code
 
     @property
     def survives(self) -> int:
-        """Return the number of hosts that a file can lose. It needs its record too."""
+        """The host failures that both a file's fragments and its record survive."""
         return min(self.spare, self.copies - 1)
 
     def zones_survived(self) -> tuple[int, int]:
-        """Return the number of zones that a coded file can lose, and a file with full copies."""
+        """Return the zone failures tolerated with erasure coding, and with replication."""
         sizes = _zone_sizes(self.ring)
-        # The ranking takes the zones in turn, and so spreads the holders as evenly as it can.
+        # The ranking visits zones round-robin, which spreads the holders evenly.
         turns = sorted((turn, zone) for zone, size in sizes.items() for turn in range(size))
         held = Counter(zone for _, zone in turns[: self.terms.holders])
         lost = accumulate(sorted(held.values(), reverse=True))
@@ -115,17 +115,17 @@ class CodePlan:
 
     @property
     def is_less_safe(self) -> bool:
-        """Return True if the code that is asked for survives fewer hosts or zones than copies."""
+        """True if the configured scheme tolerates fewer host or zone failures than replicas."""
         coded, copied = self.zones_survived()
         return self.setting.k > 1 and (self.setting.m < self.copies - 1 or coded < copied)
 
     @property
     def disk_per_byte(self) -> float:
-        """Return the room that each byte of a very large file takes."""
+        """Raw bytes stored per logical byte of a very large file."""
         return self.terms.holders / self.k
 
     def holders(self, key: bytes) -> dict[str, int]:
-        """Return the holders of a key in the order of their fragments, each with its index."""
+        """Map each holder of a key to its fragment index, in index order."""
         partition = self.ring.partition(self.bucket_id, key)
         members = self.ring.owners(partition, self.terms.holders)
         if self.k == 1:
@@ -147,10 +147,10 @@ class CodePlan:
 
 @lru_cache(maxsize=8192)
 def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the members in the order of their fragments.
+    """Order the holders by fragment index.
 
-    All pairs of host and index are taken in the order of a hash, if both are still free. So most
-    hosts keep their index when another one comes or goes. By rank, all behind it would move.
+    (host, index) pairs are assigned greedily in hash order, so most hosts keep their index when
+    another joins or leaves. Assigning by rank would shift all later hosts.
     """
 
     def score(pair: tuple[int, str]) -> bytes:

@@ -1,4 +1,4 @@
-"""The problems of coded files, in words for operators."""
+"""The erasure coding problems that are reported to operators."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dynamo.text.phrases import spoken_size
 
 
 def coding_waits(bucket: str, size: int, why: str) -> Problem:
-    """Return the problem of large files that keep their full copies for now."""
+    """Report that large files stay replicated because encoding is blocked."""
     says = (
         f"{spoken_size(size)} of this node's copies in bucket {bucket!r} are not coded yet. {why}"
     )
@@ -16,7 +16,7 @@ def coding_waits(bucket: str, size: int, why: str) -> Problem:
 
 
 def conversion_waits(bucket: str, why: str) -> Problem:
-    """Return the problem of fragments that cannot be converted or moved for lack of space."""
+    """Report that fragments cannot be converted or moved for lack of space."""
     says = f"The erasure-coded files in bucket {bucket!r} cannot get their new fragments. {why}"
     means = "They keep their present fragments. Those of a removed node are not replaced yet."
     do = Remedy("Delete files, or add a disk or a node. The conversion then resumes by itself.")
@@ -24,7 +24,7 @@ def conversion_waits(bucket: str, why: str) -> Problem:
 
 
 def freeing_waits(node: str, why: str) -> Problem:
-    """Return the problem of deleted and replaced files whose fragments cannot go now."""
+    """Report that garbage collection of fragments is blocked."""
     says = f"The fragments of deleted files and buckets still take disk space: {why}."
     do = Remedy("Start any node that is down. If it is gone for good, remove it from the ring.")
     return Problem("freeing_waits", "note", node, says, "The space is freed afterwards.", (do,))

@@ -1,4 +1,4 @@
-"""The code that a bucket asks for, and the files that it concerns."""
+"""Parses a bucket's erasure coding setting, and selects the files that it applies to."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.model.record import Record, Version
 
 CODE = "code"
-"""Name of the bucket's document with its code. Once set it is never deleted, but says `OFF`."""
+"""The bucket configuration entry with the scheme. It is never deleted, only set to `OFF`."""
 
 OFF = "off"
 
 K_MAX = 16
-"""Most data fragments. To compute one chunk takes so many others."""
+"""The maximum number of data fragments. Decoding one chunk reads k others."""
 
 M_MAX = 2
-"""Most parity fragments. With more, some losses could not be made up for by ISA-L's matrix."""
+"""The maximum number of parity fragments. With more, ISA-L's matrix cannot decode every loss."""
 
 AFTER_S = 3600
-"""The usual age from which a file is coded, in seconds."""
+"""The default age at which a file is encoded, in seconds."""
 
 AFTER_S_MAX = 3650 * 86400
 
@@ -31,9 +31,9 @@ _DOCUMENT = re.compile(r"([0-9]{1,2})\+([12]) ([0-9]{1,10})")
 
 
 class Setting(NamedTuple):
-    """At most `k` data fragments and exactly `m` parity fragments, for files of `after_s` seconds.
+    """A configured scheme: up to `k` data and exactly `m` parity fragments.
 
-    With k = 1 the bucket keeps full copies.
+    It applies to files older than `after_s` seconds. k = 1 means replication.
     """
 
     k: int = 1
@@ -42,17 +42,17 @@ class Setting(NamedTuple):
 
     @property
     def code(self) -> str:
-        """Return the code as people write it."""
+        """The scheme as text, such as "4+2" or "off"."""
         return f"{self.k}+{self.m}" if self.k > 1 else OFF
 
     @property
     def text(self) -> str:
-        """Return the text of the bucket's document."""
+        """The value stored in the bucket configuration."""
         return f"{self.code} {self.after_s}" if self.k > 1 else OFF
 
 
 def read_code(text: str, after_s: int = AFTER_S) -> Setting:
-    """Return the setting for a code such as "4+2", or "off". Raises `BadRequest`."""
+    """Parse a scheme such as "4+2" or "off". Raises `BadRequest`."""
     if text == OFF:
         return Setting()
     found = _CODE.fullmatch(text)
@@ -66,7 +66,6 @@ def read_code(text: str, after_s: int = AFTER_S) -> Setting:
 
 
 def setting_of(properties: BucketProperties) -> Setting:
-    """Return the setting of a bucket."""
     found = _DOCUMENT.fullmatch(properties.document(CODE))
     if found is None or not 2 <= int(found[1]) <= K_MAX:
         return Setting()
@@ -74,10 +73,10 @@ def setting_of(properties: BucketProperties) -> Setting:
 
 
 def large_versions(key: bytes, record: Record) -> list[Version]:
-    """Return the versions of a record that a code concerns.
+    """Return the versions of a record that are eligible for erasure coding.
 
-    A single chunk would gain nothing. The parts of uploads are soon gone, and a completed upload
-    needs their chunks on its owners.
+    Single-chunk files would save nothing. Multipart upload parts are excluded because completing
+    the upload needs their chunks on the owners.
     """
     large = [v for v in record.versions if v.chunks and v.size > v.chunk_size]
     return large if large and version_id_of(key.decode(errors="replace")) else []

@@ -1,9 +1,10 @@
-"""The last stripe of a small file, which is cut into equal pieces.
+"""Splits a small file's last stripe into k equal chunks, to reduce padding.
 
-A parity chunk is as long as the longest chunk of its stripe. With 4+2, the ninth MiB of a file
-would so take three. Cut into four pieces, it takes one and a half.
+Parity is as long as the stripe's longest chunk. With 4+2, the ninth MiB of a file would take 3 MiB,
+but takes 1.5 MiB when split.
 
-All holders must cut alike. So the rule depends only on k and the bytes, and must never change.
+All holders must split identically, so the rule depends only on k and the content, and must never
+change.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 
 STRIPES_MAX = 6
-"""Stripes of the largest file that is cut. In a larger one, it would save little."""
+"""Files with more stripes are not split, because the saving would be small."""
 
 PADDING_MAX = 1 / 8
-"""The part of a file by which its last stripe may be too short before it is cut."""
+"""The last stripe is split if its padding exceeds this fraction of the file."""
 
 
 def may_cut(k: int, stripes: int) -> bool:
-    """Return True if it depends on the lengths of its chunks whether the last stripe is cut."""
+    """Return True if a file with this many stripes is eligible for a tail split."""
     return k > 1 and stripes <= STRIPES_MAX
 
 
@@ -38,7 +39,7 @@ def longest_chunk(k: int, stripes: int, sizes: Sequence[int]) -> int:
 def cut_stripe(
     k: int, stripes: int, digests: Sequence[bytes], chunks: Sequence[bytes]
 ) -> tuple[Cut, list[bytes]] | None:
-    """Return the cut of a last stripe and its pieces, or None if it stays as it is."""
+    """Split a last stripe. Return its description and new chunks, or None if not worthwhile."""
     sizes = tuple(map(len, chunks))
     length = longest_chunk(k, stripes, sizes)
     if length == max(sizes):
@@ -50,7 +51,7 @@ def cut_stripe(
 
 
 def locate(cut: Cut, digest: bytes, start: int = 0, stop: int | None = None) -> list[ChunkSpan]:
-    """Return the spans of the pieces that have the bytes of a chunk, or those in a range."""
+    """Map a byte range of an original chunk to spans of the tail chunks."""
     at, length, spans = cut.chunks.index(digest), cut.piece_bytes, []
     begins = sum(cut.sizes[:at])
     start, stop = begins + start, begins + (cut.sizes[at] if stop is None else stop)

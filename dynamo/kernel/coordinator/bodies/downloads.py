@@ -1,21 +1,14 @@
-"""Downloads of large files, which may last for hours.
+"""Streams chunked files to clients.
 
-Somebody may replace a file while a client downloads it. So this node tells the file's owners which
-chunks it will read, before the client gets the first byte. They keep the chunks
-(`dynamo.kernel.storage.records.chunk_pins`) until the download ends. `ChunkLease` does this. A
-single chunk stays in this node's memory, and the owners hear of it only if others need that memory.
+`send_spans` sends the requested byte ranges in order, and prefetches one chunk. `ChunkSource`
+fetches them, and hedges against slow nodes.
 
-`ChunkSource` gets the chunks from the nodes that have them. If a node is silent, the next one is
-asked as well.
+A file may be overwritten during a download, so `ChunkLease` pins its chunks on the nodes that store
+them before the first byte is sent. A single chunk is instead held in memory, and leased only if it
+must be evicted.
 
-`send_spans` sends the chunks one after the other, and fetches the next while the client reads. Of
-the first and the last chunk of a range it fetches only the part that is needed. A range of a single
-piece needs none of all this (`read_piece`).
-
-`ChunkSender` holds one chunk in memory and gives it to the client in pieces. While a slow client
-takes a piece, the chunk is *lent*. If other requests need the memory, the chunk is dropped, and
-fetched again for the next piece. `PauseWatch` also drops it if many clients pause. So a client that
-stops reading costs the memory of a piece, not of a whole chunk.
+`ChunkSender` buffers one chunk and sends it in pieces. Under memory pressure, or if clients stall
+(`PauseWatch`), the buffer is evicted and fetched again. A stalled client thus holds only one piece.
 """
 
 from __future__ import annotations
@@ -36,19 +29,19 @@ from dynamo.kernel.wire.peer_messages import ChunksKeep
 from dynamo.runtime.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
 
 KEEP_S = 300.0
-"""Seconds for which owners keep the chunks of a reader that they no longer hear from."""
+"""The duration of a chunk lease, in seconds."""
 
 RENEW_S = 100.0
-"""Seconds between two messages that say that the download goes on."""
+"""Seconds between lease renewals."""
 
 PATIENCE_S = 1.0
-"""Seconds that a download waits at its start for owners that do not answer."""
+"""Seconds that acquiring a lease waits for unresponsive nodes."""
 
 
 class ChunkLease:
-    """A promise by a file's owners to keep the chunks of one download.
+    """Pins one download's chunks on the nodes in `keepers`.
 
-    `reader` is an id that no other download has. `read` is the number of `digests` already read.
+    `reader` is the download's unique id. `read` counts the `digests` already sent.
     """
 
     def __init__(
@@ -72,7 +65,7 @@ class ChunkLease:
         self.read = 0
 
     async def acquire(self) -> list[bytes]:
-        """Have the owners keep the chunks. Return the digests of chunks that no owner has."""
+        """Pin the chunks, and return those found missing on all nodes."""
         self._pieces = pieces = await self._origin.find_pieces(self._digests)
         if not self._keepers:
             return list(self._digests)
@@ -86,13 +79,13 @@ class ChunkLease:
         return [digest for digest in self._digests if digest in self._lacking]
 
     def release(self) -> None:
-        """Let the owners delete the chunks, because the download has ended."""
+        """Unpin the chunks."""
         timer, self._timer = self._timer, None
         if timer is not None and timer.active():
             timer.cancel()
             for asked in self._tell((), 0.0):
-                asked.addErrback(lambda _: None)  # Without this message the lease runs out anyway.
-        self._keepers = ()  # An `acquire` that is under way must keep nothing.
+                asked.addErrback(lambda _: None)  # The lease expires anyway.
+        self._keepers = ()  # A concurrent `acquire` must not pin anything.
 
     def _tell(self, digests: Sequence[bytes], seconds: float) -> list[Deferred[Any]]:
         pieces = [piece for d, its in self._pieces.items() if d in digests for piece in its]
@@ -117,7 +110,7 @@ SILENT_S = 2.0
 
 
 class ChunkOrigin(Protocol):
-    """The place from which a download gets the chunks of its version."""
+    """The source of a download's chunks: replicas or erasure-coded fragments."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
         """Return the verified bytes of a span. Raises `MissingChunks`."""
@@ -126,14 +119,13 @@ class ChunkOrigin(Protocol):
         """Return all bytes of a chunk. Raises `MissingChunks`."""
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
-        """Return those of the chunks that a code has cut, each with the names of its pieces."""
+        """Map each chunk that erasure coding has split to the digests of its tail chunks."""
 
 
 class ChunkSource:
-    """The nodes that may have the chunks of one file, in the order in which to ask them.
+    """Fetches chunks from replicas, trying `holders` in order.
 
-    `silence` is a queue of time-outs of `SILENT_S` seconds. `timeout` is the longest time for a
-    chunk, in seconds.
+    `silence` provides the hedging timeouts of `SILENT_S`. `timeout` limits each fetch, in seconds.
     """
 
     def __init__(self, holders: Sequence[Replica], silence: TimeoutQueue, timeout: float) -> None:
@@ -142,9 +134,9 @@ class ChunkSource:
         self._timeout = timeout
 
     async def fetch(self, span: ChunkSpan) -> bytes:
-        """Return a span from the first node that sends it intact.
+        """Return a span from the first node that sends it intact. Raises `MissingChunks`.
 
-        A node that was silent is asked last for later chunks. Raises `MissingChunks`.
+        Unresponsive nodes are tried last for later chunks.
         """
         data = await self._ask(span.digest, span.start, span.stop)
         if len(data) != span.stop - span.start:
@@ -152,11 +144,11 @@ class ChunkSource:
         return data
 
     async def fetch_whole(self, digest: bytes) -> bytes:
-        """Return all bytes of a chunk, as `fetch` does, but verified by its name."""
+        """Return a whole chunk, verified against its digest."""
         return await self._ask(digest, 0, None)
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
-        """Return nothing, because full copies are not cut."""
+        """Return an empty mapping, because replicas are never split."""
         return {}
 
     async def _ask(self, digest: bytes, start: int, stop: int | None) -> bytes:
@@ -173,15 +165,15 @@ class ChunkSource:
 
 
 PIECE_BYTES = 256 * 1024
-"""Bytes that a client gets at a time."""
+"""The size of each write to the client."""
 
 Keep = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
 class ChunkSender:
-    """A span of a chunk that a client reads in pieces. It has `size` bytes.
+    """An evictable buffer for one chunk span of a download.
 
-    If the owners do not keep the chunk yet, `keep` has them do so. It returns what they lack.
+    If the chunk is not leased yet, `keep` acquires the lease and returns any missing digests.
     """
 
     def __init__(
@@ -198,7 +190,7 @@ class ChunkSender:
         self._data: bytes | None = None
 
     def fetch_ahead(self) -> None:
-        """Begin to fetch the chunk, if there is memory that no other request waits for."""
+        """Prefetch the chunk if memory is available without waiting."""
         self._room = self._budget.try_take(self.size)
         if self._room is not None:
             self._coming = self._fetch()
@@ -221,15 +213,14 @@ class ChunkSender:
         return Deferred.fromCoroutine(self._origin.fetch(self._span))
 
     def drop(self) -> bool:
-        """Drop the chunk if that is safe. Return False if it is not, or not yet."""
+        """Try to evict the buffer. Return False if the chunk is not leased yet."""
         self._make_room()
         return self._room is None
 
     def _make_room(self) -> None:
-        """Drop the chunk, because others need the memory.
+        """Evict the buffer, or first acquire the lease, since this may be the last copy.
 
-        If its file was replaced, this may be the last copy. So first have the owners keep the
-        chunk. The budget calls this again as long as it needs memory.
+        The memory budget repeats the call while it needs memory.
         """
         keep, self._keep = self._keep, None
         if self._is_kept or self._room is None:
@@ -254,10 +245,9 @@ class ChunkSender:
 
 
 class PauseWatch:
-    """Drops the chunks of one download while its client does not read.
+    """Evicts a download's buffers while its client is stalled.
 
-    After each pause it waits four times as long. So a client that is only slow does not have each
-    chunk fetched again and again.
+    The timeout quadruples after each eviction, so that slow clients cause few repeated fetches.
     """
 
     def __init__(self, budget: MemoryBudget) -> None:
@@ -266,13 +256,13 @@ class PauseWatch:
         self._chunks: tuple[ChunkSender, ...] = ()
 
     def begin(self, piece: bytes, *chunks: ChunkSender) -> bytes:
-        """Begin to wait until the client has taken a piece, and return the piece."""
+        """Start the stall timer, and return `piece`."""
         self._chunks = chunks
         self._budget.watch(self._paused, self._patience_s)
         return piece
 
     def end(self) -> None:
-        """Stop waiting, because the client wants more, or has gone."""
+        """Stop the stall timer."""
         self._budget.unwatch(self._paused)
 
     def _paused(self) -> bool:
@@ -285,7 +275,7 @@ class PauseWatch:
 
 
 async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
-    """Return a span that the caller uses at once. So nobody has to keep its chunk."""
+    """Fetch a span for immediate use, without a lease."""
     room = await budget.take(span.stop - span.start)
     try:
         return await origin.fetch(span)
@@ -296,7 +286,7 @@ async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget)
 async def send_spans(
     spans: ChunkSpans, origin: ChunkOrigin, lease: ChunkLease, budget: MemoryBudget
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of the spans in pieces. `lease` is for their chunks, and not acquired yet."""
+    """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
     count, pause = len(spans), PauseWatch(budget)
     if not count:
         return
@@ -304,8 +294,8 @@ async def send_spans(
     try:
         if count > 1:
             ahead.fetch_ahead()
-            # If no keeper has a chunk, look for it now. If it is gone, the client then gets an
-            # error instead of half a file.
+            # Fetch a chunk that was reported missing now, so that the client gets an error instead
+            # of a truncated body.
             for digest in (await lease.acquire())[:1]:
                 await origin.fetch(spans[spans.digests.index(digest)])
         for done in range(count):

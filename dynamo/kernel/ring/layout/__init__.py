@@ -1,1 +1,1 @@
-"""Changes of the ring: how members agree on them, and how data stays readable meanwhile."""
+"""Ring changes: how members agree on them, and how data stays available meanwhile."""

@@ -1,12 +1,8 @@
-"""Plan a change of the ring: what will move, how long it takes, and if it is allowed now.
+"""Plans a ring change: which data moves, how long that takes, and whether it is allowed.
 
-A copy of a partition moves if a member becomes a new owner of it. The old ring stays complete until
-the new one is (`dynamo.kernel.ring.layout.layout`). So during the change, a partition never has
-fewer live copies than before or after it.
-
-Sizes are estimates. They assume that the members' data is spread evenly over all partitions. This
-is accurate for many keys, and poor for a few large files. All buckets are counted as if they used
-the ring's number of copies.
+The old ring stays complete until the new one is, so a change never temporarily reduces redundancy.
+Sizes assume evenly spread data and the default replication factor, so they are inaccurate for a few
+large files.
 """
 
 from __future__ import annotations
@@ -26,25 +22,24 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 Kind = Literal["join", "leave", "remove", "weight", "zone"]
 
 HERE = ("alive", "suspect")
-"""Liveness of members whose copies count."""
+"""The liveness states in which a member's replicas count as available."""
 
 NEARLY_THROUGH = "The last change of the ring is almost finished. Try again when it is."
 
 
 class RingChange(msgspec.Struct, frozen=True):
-    """A change of the ring that concerns one host, with all its members."""
+    """A requested ring change for one host and all its members."""
 
     kind: Kind
     name: str
     zone: str | None = None
-    """The member's new zone. None keeps the present one, or the one that a joining node has
-    configured."""
+    """The new zone. None keeps the current or configured one."""
 
     weight: float | None = None
     """The member's new weight. None works as for `zone`."""
 
     processes: int = 1
-    """The members of a host that joins."""
+    """The number of members on a joining host."""
 
 
 class Held(msgspec.Struct, frozen=True):
@@ -55,7 +50,7 @@ class Held(msgspec.Struct, frozen=True):
 
 
 class Rates(msgspec.Struct, frozen=True):
-    """The most that a member can receive in one second."""
+    """A member's maximum receive rate, per second."""
 
     objects: float
     bytes: float
@@ -75,7 +70,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class ChangePlan(msgspec.Struct, frozen=True):
-    """The cost of a change of the ring."""
+    """The estimated cost of a ring change."""
 
     now: str
     """Version of the present ring."""
@@ -84,7 +79,7 @@ class ChangePlan(msgspec.Struct, frozen=True):
     """Version of the new ring."""
 
     moves: tuple[Move, ...]
-    """The first moves, by partition."""
+    """A truncated list of the moves, in partition order."""
 
     moved: int
     """Number of all moves."""
@@ -93,21 +88,20 @@ class ChangePlan(msgspec.Struct, frozen=True):
     """Estimated size of all moves."""
 
     lowest_copies: int
-    """Fewest complete copies on live members that any partition has before, during or after the
-    change."""
+    """The fewest complete, live replicas of any partition before, during or after the change."""
 
     seconds: float
-    """Expected time until the member that receives most has all of its data."""
+    """The estimated duration, determined by the member that receives the most data."""
 
     moved_share: float
-    """Part of all copies that moves."""
+    """The fraction of all replicas that moves."""
 
     ideal_share: float
-    """Part of all copies that would move if only the growth of the members' shares moved."""
+    """The minimum fraction that must move to reach the new shares."""
 
     @property
     def ratio(self) -> float | None:
-        """Return the ratio of what moves to the ideal, or None if the ideal is nothing."""
+        """The ratio of actual to minimum movement, or None if the minimum is zero."""
         return self.moved_share / self.ideal_share if self.ideal_share > 1e-9 else None
 
 
@@ -147,13 +141,11 @@ def plan(
     restoring: AbstractSet[str] = frozenset(),
     copies_least: int | None = None,
 ) -> ChangePlan:
-    """Return the cost of changing the ring `before` to one with `members`.
+    """Estimate the cost of changing the ring `before` to `members`. This builds a new ring.
 
-    This takes as long as building a ring. `alive` has the members whose copies count. `held` has
-    what members report to hold. It must leave out members whose report is known to be wrong, for
-    example after the loss of a disk. At most `limit` moves are listed. `restoring` has the members
-    that recover lost data, so their present copies are not complete. `copies_least` is the lowest
-    number of copies that a bucket has.
+    `held` has the members' reported data sizes, and must omit unreliable reports, as after a disk
+    loss. Members in `restoring` have incomplete replicas. `copies_least` is the lowest replication
+    factor of any bucket. At most `limit` moves are listed.
     """
     after = Ring(members, before.partitions, before.copies)
     objects_each, bytes_each = _copy_size(before, held)
@@ -195,10 +187,10 @@ def refusal_reason(
     *,
     force: bool = False,
 ) -> Refused | NoSuchMember | None:
-    """Return why the host `name` cannot leave now, or why the member `me` cannot remove it.
+    """Return the error that prevents decommissioning or removing the host `name`, or None.
 
-    The result is None if it is allowed. `liveness` has the state of each known member. An unknown
-    member counts as dead. `copies_wanted` is N. `force` allows a ring with fewer hosts than that.
+    Members missing from `liveness` count as dead. `force` allows fewer hosts than the replication
+    factor `copies_wanted`.
     """
     if not layout.knows(name):
         return NoSuchMember(name)
@@ -237,7 +229,7 @@ def _changed(member: RingMember, change: RingChange) -> RingMember:
 
 
 def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused | None:
-    """A live member leaves by itself and hands over its data. A dead one is removed by another."""
+    """Allow decommissioning only for live hosts, and removal only for dead ones."""
     if kind == "remove" and name == me:
         return Refused(
             "leave_instead",
@@ -260,8 +252,7 @@ def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused 
 
 
 def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
-    """A joining member cannot leave, but it can be removed if it died. So can a leaving member,
-    which then need not come back to hand over its data."""
+    """Reject decommissioning a host that is joining or leaving. It can still be removed."""
     if not on_host(layout.next_members, name) and (kind == "leave" or name in layout.removed):
         why = f"{name} is leaving already. `dynamo status` shows the progress."
     elif kind == "leave" and not layout.in_ring(name):
@@ -272,7 +263,7 @@ def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
 
 
 def _refusal_by_size(kind: str, name: str, layout: Layout, copies: int) -> Refused | None:
-    """The ring keeps at least one host, and one for each of `copies`."""
+    """Reject a change that leaves no host, or fewer hosts than replicas."""
     staying = without(layout.next_members, name)
     if not staying and kind == "leave":
         return Refused("last_member", f"{name} is the last member. All data would be lost.")
@@ -303,8 +294,7 @@ def _transfers(
 ) -> Iterator[tuple[str | None, str]]:
     """Yield (source, target) for each new owner of a partition.
 
-    The source is a live owner on the same host, or else one that gives up its copy. Otherwise it
-    is the first live owner, which differs between partitions.
+    The preferred source is on the same host, then a departing owner, then the first live owner.
     """
     targets = [name for name in new if name not in old]
     if not targets:
@@ -317,7 +307,7 @@ def _transfers(
 
 
 def _copy_size(ring: Ring, held: Mapping[str, Held]) -> tuple[float, float]:
-    """Return the average number of objects and bytes in one copy of a partition."""
+    """Return the average number of objects and bytes in one replica of a partition."""
     reporting = [m.name for m in ring.members if m.name in held]
     owned = sum(ring.partitions_owned(name) for name in reporting)
     if not owned:
@@ -327,7 +317,7 @@ def _copy_size(ring: Ring, held: Mapping[str, Held]) -> tuple[float, float]:
 
 
 def _grown(before: Ring, after: Ring) -> float:
-    """Return the sum of the copies by which members' shares grow."""
+    """Return the total increase of the members' shares, in partition replicas."""
     shares = {m.name: before.share(m.name) for m in before.members}
     grown = [after.share(m.name) - shares.get(m.name, 0.0) for m in after.members]
     return sum(more for more in grown if more > 0)

@@ -1,18 +1,15 @@
-"""Plan the data that a node must pull before the ring changes, and from which members.
+"""Determines which data must be transferred before reads switch to a new ring.
 
-A node that becomes an owner of a partition pulls it from every present owner that is up. After the
-change, reads will ask the new owner, so it must know every acknowledged write. Any majority of the
-owners includes one that acknowledged the write, if W is a majority too (Gifford, "Weighted voting
-for replicated data", 1979). Therefore the node needs data from a majority. Owners that are being
-removed while they are down do not count, because nobody can wait for them.
+A new owner must have every acknowledged write. It pulls from all live current owners, and needs a
+majority of them, which intersects any majority write quorum (Gifford, "Weighted voting for
+replicated data", 1979). Owners that are down and being removed do not count.
 
-All new owners of a partition may be down, which happens most easily if there is only one copy. The
-change then waits. Otherwise reads would ask owners that have no data, and the old owners would
-delete theirs.
+The change also waits in two cases:
 
-Most present owners of a partition may be cut off together. They go on with the old ring, and could
-answer strict reads among themselves without files that the new owners store. So the change waits
-for them, too.
+- All new owners of a partition are down. Reads would find no data, and the old owners would delete
+  theirs.
+- A majority of the old owners is unreachable. They could serve stale strict reads from the old
+  ring.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ from dynamo.kernel.ring.recovery import Pair, Progress
 from dynamo.kernel.ring.ring import Ring
 
 MOVING_MAX = 32
-"""Number of transfers that a report lists at most."""
+"""The maximum number of transfers in a report."""
 
 
 class Moving(msgspec.Struct, frozen=True, rename={"source": "from", "target": "to"}):
@@ -45,7 +42,7 @@ class Moving(msgspec.Struct, frozen=True, rename={"source": "from", "target": "t
     """Rate over the whole transfer."""
 
     seconds_left: float | None
-    """Expected time until it ends, None if unknown."""
+    """The estimated remaining time, or None if unknown."""
 
 
 class TransferReport(msgspec.Struct, frozen=True):
@@ -58,10 +55,10 @@ class TransferReport(msgspec.Struct, frozen=True):
     """Progress over all partitions, None if the node gains no data."""
 
     why: str = ""
-    """The reason why the node has to wait, or "" if it does not."""
+    """Why the transfer is waiting, or ""."""
 
     blocker: str = msgspec.field(default="", name="hindrance")
-    """The reason why the node cannot follow a change of the ring, or "" if it can."""
+    """Why the node cannot take part in the ring change, or ""."""
 
 
 @attrs.frozen
@@ -78,11 +75,10 @@ class PullRequirements:
 def gained_partitions(
     ring: Ring, coming: Ring, me: str, copy_counts: Iterable[int]
 ) -> list[tuple[int, int]]:
-    """Return the partitions for which `me` must pull data, each with a number of copies.
+    """Return the (partition, replication factor) pairs that `me` must pull.
 
-    `copy_counts` has the different numbers of copies that buckets use. A node must pull a partition
-    if it becomes an owner. It must also pull if the number of owners shrinks. Otherwise the owners
-    that lack an acknowledged write might become the majority.
+    A node pulls if it becomes an owner, or if the number of owners shrinks: those that lack an
+    acknowledged write might otherwise become the majority.
     """
     copy_counts = sorted(set(copy_counts))
     return [
@@ -104,14 +100,11 @@ def owners_without_data(
     synced: Callable[[str], bool],
     full: Collection[str] = (),
 ) -> tuple[str, ...]:
-    """Return the new owners of a partition whose data none of them has pulled yet, or ().
+    """Return the new owners of the first partition that none of them has pulled, or ().
 
-    `removed` has the members that are gone for good if they are down. `there(name)` is True unless
-    the member is known to be down. `synced(name)` is True if the member has all data for the new
-    ring. A partition is ignored if all of its present owners are gone for good.
-
-    `full` has the members that are up, but can pull nothing before the switch. A partition is also
-    ignored if its surviving owners are all among them and all remain owners.
+    `there(name)` is False for down members, and `synced(name)` is True for those with all their new
+    data. Members in `full` have no space to pull. A partition is ignored if each current owner is
+    either down and `removed`, or `full` and remains an owner.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
         old, new = ring.owners(partition, copies), coming.owners(partition, copies)
@@ -131,11 +124,10 @@ def owners_left_behind(
     removed: Collection[str],
     follows: Callable[[str], bool],
 ) -> tuple[str, ...]:
-    """Return the old owners of a partition that may serve strict reads without newer files, or ().
+    """Return old owners of a partition that could serve stale strict reads, or ().
 
-    `follows(name)` is True if the member learns that reads use the new ring. If a majority of the
-    old owners does not, they still form a quorum of their own. Nobody waits for members in
-    `removed`, so they are not returned.
+    `follows(name)` is True if the member will learn of the new ring. A majority that does not still
+    forms a quorum in the old ring. Members in `removed` are never returned.
     """
     for partition, copies in itertools.product(range(old.partitions), sorted(set(copy_counts))):
         owners = old.owners(partition, copies)
@@ -159,13 +151,11 @@ def pull_requirements(
     taken: Callable[[Pair], bool],
     needs_all_owners: Collection[tuple[int, int]] = (),
 ) -> PullRequirements:
-    """Return what `me` has to pull before the ring changes.
+    """Return what `me` must pull before reads switch to the ring `coming`.
 
-    `removed` has the members that are gone for good if they are down. `there(name)` is True unless
-    the member is known to be down. `taken(pair)` is True if that owner's data has been pulled
-    already. Then it does not matter if the owner is still up. If too few owners are up, the missing
-    ones are included, so that the node waits for them. No majority is enough for the partitions in
-    `needs_all_owners`, because one of their sources is incomplete.
+    `there(name)` is False for down members, and `taken(pair)` is True for finished pulls. Down
+    owners are awaited if a majority needs them, unless they are `removed`. Partitions in
+    `needs_all_owners` have an incomplete source, so a majority is not enough.
     """
     pairs: list[Pair] = []
     waiting: dict[int, set[str]] = {}
@@ -180,7 +170,7 @@ def pull_requirements(
         if short:
             waiting.setdefault(partition, set()).update(absent)
         wanted = [o for o in owners if o in sources or (short and o in absent)]
-        # What comes from an owner on the same host need not cross the network.
+        # Prefer a source on the same host, to save network traffic.
         wanted.sort(key=lambda owner: host_of(owner) != host_of(me))
         pairs.extend([(partition, owner, copies) for owner in wanted if owner != me])
     return PullRequirements(tuple(pairs), {p: tuple(sorted(names)) for p, names in waiting.items()})

@@ -1,8 +1,8 @@
-"""The disks that a host lists, and the members that it asks the ring for because of them.
+"""Derives a host's ring members from its list of disks.
 
-Each disk has a member of its own. The first member of a host lives in its data directory, and has
-a size only if that is one of the disks. Otherwise it owns nothing, and only votes and speaks for
-the host. So the host can lose any disk, and still change the ring.
+Each disk is a member. The primary process uses the data directory, and owns no partitions unless
+that is one of the disks. It votes for the host, which can thus change the ring after losing any
+data disk.
 """
 
 from __future__ import annotations
@@ -23,32 +23,31 @@ class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
     """A disk of a host."""
 
     index: int
-    """The index of its member (`dynamo.kernel.hosts`)."""
+    """The index of the disk's member (`dynamo.kernel.hosts`)."""
 
     size: int
     place: int
-    """As in `RingMember`."""
+    """The disk slot (`RingMember.place`)."""
 
     folder: str = ""
-    """The path at which it was last found, "" if that is not known."""
+    """The disk's last known path, or ""."""
 
     state: Literal["stays", "leaves", "lost"] = "stays"
-    """A disk that `leaves` hands its data over. For one that is `lost` nobody waits. Only an
-    operator sets either."""
+    """Set by an operator: `leaves` drains the disk, and `lost` removes it without draining."""
 
     fault: str = ""
-    """Its present fault, as the rest of a sentence such as "is read-only", or ""."""
+    """The current fault, worded to follow the disk's name ("is read-only"), or ""."""
 
 
 @attrs.define(eq=False)
 class HostDisks:
-    """The disks of this node's host. Whoever looks after them replaces `listed` at any time."""
+    """The current disk list of this host. The disks feature may replace `listed` at any time."""
 
     listed: tuple[HostDisk, ...] = ()
 
 
 def digest_disks(disks: Sequence[HostDisk]) -> int:
-    """Return a number by which other members notice a change of these disks. 0 stands for none."""
+    """Return a checksum by which peers detect a changed disk list, or 0 for an empty list."""
     return crc32(msgspec.msgpack.encode(disks)) if disks else 0
 
 
@@ -58,11 +57,11 @@ def members_with_disks(
     present: Iterable[RingMember],
     is_ready: Callable[[HostDisk], bool],
 ) -> tuple[RingMember, ...]:
-    """Return the members that a host should have, or () if it has no disk to use.
+    """Return the ring members that a host should have, or () if it has no usable disk.
 
-    `first` has the host's name, zone and weight. `present` are the members that the ring has of it.
-    One that `disks` do not name stays, because its disk may only be unmounted. A disk that is being
-    replaced stays until the new one `is_ready`, so that its data does not fill the other disks.
+    `first` supplies the host's attributes. A `present` member that is missing from `disks` stays,
+    because it may only be unmounted. A replaced disk stays until its successor `is_ready`, so that
+    its data does not fill the other disks.
     """
     kept = {m.name: replace(first, name=m.name, size=m.size, place=m.place) for m in present}
     awaited = {disk.place for disk in disks if disk.state == "stays" and not is_ready(disk)}

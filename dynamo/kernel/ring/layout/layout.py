@@ -12,10 +12,8 @@ live member has acknowledged the last one. Nodes refuse requests that are two or
 behind. The idea comes from joint consensus (Ongaro 2014, §4.3) and from the layout trackers of
 Garage 0.9.
 
-Before reads move to the pending ring, each live member must also hold the data that it will own. A
-member that is down is not waited for. A joining member is an exception, because it holds nothing
-yet. So is a leaving member, because nobody else may have some of its data. So are the owners of a
-partition if most of them are cut off, because together they can answer reads by the old ring
+Before reads switch, each live member must hold the data that it will own. Down members are awaited
+only if they are joining, are being decommissioned, or form a majority of a partition's owners
 (`dynamo.kernel.ring.layout.data_requirements`).
 """
 
@@ -32,22 +30,21 @@ from dynamo.kernel.hosts import belongs_to, by_host, host_of, hosts_of, is_first
 from dynamo.kernel.ring.ring import RingMember
 
 BIRTH_BITS = 48
-"""The random bits in the id of a cluster. The number of founders besides the first one lies above
-them."""
+"""The number of random low bits in a cluster id. The high bits count the additional founders."""
 
 Stage = Literal["steady", "coming", "going"]
 """`coming`: the second ring is pending. `going`: it is the old one, which is draining."""
 
 
 class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """A layout that the members have decided."""
+    """An agreed version of the ring membership, including any change in progress."""
 
     version: int = 0
-    """Number of the layout, from 1 on. 0 means that there is none yet."""
+    """The sequence number, starting at 1. 0 means that there is no layout yet."""
 
     birth: int = 0
-    """Id of the cluster. It differs if two clusters were founded separately, and is higher for the
-    one with more founders."""
+    """The cluster lineage id. Of two separately bootstrapped clusters, the one with more founders
+    has the higher id."""
 
     members: tuple[RingMember, ...] = ()
     """The ring that reads use."""
@@ -63,8 +60,8 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     set."""
 
     removed: tuple[str, ...] = ()
-    """Members that leave the ring and are gone for good, as their operator says. Nothing waits for
-    them while they are down. A member that leaves by itself may only restart, so it is not here."""
+    """Members that an operator has declared permanently lost. Unlike decommissioned members, they
+    are not awaited while down."""
 
     former_births: tuple[int, ...] = ()
     """The earlier values of `birth`, which changes when one of two members removes the other."""
@@ -77,7 +74,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def order(self) -> tuple[int, int]:
-        """Return a sort key. If two layouts compete, the higher one counts."""
+        """The sort key by which the higher of two competing layouts wins."""
         return (self.version, self.birth)
 
     @property
@@ -87,10 +84,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def shared_key(self) -> bytes:
-        """Return a key that only members know.
-
-        Clusters that were founded without a key use their birth instead.
-        """
+        """The members' shared key. Clusters bootstrapped without one use their lineage id."""
         return self.key or b"%d" % self.birth
 
     def in_ring(self, name: str) -> bool:
@@ -110,11 +104,11 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return "leaving" if self.knows(name) else "joining"
 
     def leaves_by_itself(self, name: str) -> bool:
-        """Return True if the member leaves, but was not removed. It may come back if it is down."""
+        """Return True if the member is being decommissioned rather than removed."""
         return self.role(name) == "leaving" and name not in self.removed
 
     def has_handed_over(self, name: str) -> bool:
-        """Return True if the member leaves by itself, and the others have all its data already."""
+        """Return True if the member is being decommissioned and has transferred all its data."""
         return self.stage == "going" and self.leaves_by_itself(name)
 
     def names(self) -> tuple[str, ...]:
@@ -132,7 +126,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def has_further_members(self) -> bool:
-        """True if a host has several members. Releases before 0.3.0 would take them for hosts."""
+        """True if a host has several members, which releases before 0.3.0 treat as hosts."""
         return not all(map(is_first, self.names()))
 
     @cached_property
@@ -141,9 +135,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return any(member.size for member in (*self.members, *self.second_members))
 
     def continues(self, earlier: Layout) -> bool:
-        """Return True if the ring of an earlier layout has become the ring of this one.
+        """Return True if this layout descends from `earlier`.
 
-        If two members removed each other, neither ring continues the other one.
+        If two members have removed each other, their lineages have diverged.
         """
         return earlier.birth in (self.birth, *self.former_births)
 
@@ -157,10 +151,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     ) -> Layout | None:
         """Return the layout that makes `members` the pending ring, or None if nothing changes.
 
-        An unfinished change is replaced. If `members` is the present ring, the change is cancelled.
-        This is not possible while the old ring is draining, which ends soon by itself. `removed` is
-        a host that is not in `members` because it is gone for good. `lost` are single members
-        whose disks are.
+        This replaces a pending change, or cancels it if `members` is the current ring. It is not
+        allowed while the old ring drains. `removed` is a permanently lost host, and `lost` lists
+        members whose disks are lost.
         """
         wanted = _sorted(members)
         assert self.stage != "going", "the old ring has to drain before the next change"
@@ -208,12 +201,11 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(self, second_members=(), removed=())
 
     def _go_on_alone(self, gone: str, wanted: tuple[RingMember, ...]) -> Layout:
-        """Return the layout in which one of two hosts is the whole ring, because the other one is
-        gone for good. If `wanted` has more members, they are pending.
+        """Return the layout after one of two hosts has removed the other without its vote.
 
-        The member has decided this alone. If that was wrong, the other one may have done the same.
-        The new birth keeps the two rings apart. The old ring ends at once, or a member of the other
-        ring could come back into it, and would be taken out of it for good.
+        The other host may have done the same, so a new lineage id keeps the two rings apart. The
+        old ring ends immediately, or that host could rejoin it and be evicted permanently. Further
+        members in `wanted` become pending.
         """
         staying = without(self.members, gone)
         names = [member.name for member in staying]
@@ -255,7 +247,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
 
 NONE = Layout()
-"""The layout of a node that has not founded or found a cluster yet."""
+"""The layout of a node that has not yet bootstrapped or joined a cluster."""
 
 
 def are_compatible(mine: int, theirs: int, min_layout: int = 0) -> bool:
@@ -278,7 +270,7 @@ def keeps_majorities(before: int, after: int) -> bool:
 
 
 def with_member(members: Iterable[RingMember], *own: RingMember) -> tuple[RingMember, ...]:
-    """Return the ring with these members of one host. They replace all that the host had."""
+    """Return `members` with all members of one host replaced by `own`."""
     return (*without(members, host_of(own[0].name)), *own)
 
 
@@ -302,8 +294,7 @@ def _sorted(members: Iterable[RingMember]) -> tuple[RingMember, ...]:
 
 
 Lack = Literal["", "presence", "use", "data"]
-"""First thing that a member lacks: to be up, to use the layout, or to hold its new data. "" if
-nothing."""
+"""A member's first unmet condition: being up, using the layout, or holding its new data."""
 
 
 def missing_step(layout: Layout, name: str, *, there: bool, uses: int, synced: int) -> Lack:
@@ -316,7 +307,7 @@ def missing_step(layout: Layout, name: str, *, there: bool, uses: int, synced: i
         return ""
     coming = layout.stage == "coming"
     if not there:
-        # Only a member that leaves may have some files, for example with hints that it keeps.
+        # A leaving member may hold the only replica of some data, such as hints.
         leaves = layout.leaves_by_itself(name) and synced < layout.version
         is_needed = leaves or not layout.in_ring(name)
         return "presence" if coming and is_needed else ""
@@ -329,10 +320,7 @@ FOLLOWING = "Older requests must end there first. Stop a member that stays behin
 
 
 def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[str]:
-    """Return sentences that tell an operator which members that are up are not ready yet.
-
-    `lacks` has the name of each member and what it lacks.
-    """
+    """Describe, for operators, which running members a ring change is waiting for."""
     by_name = dict(lacks)
     found = []
     if behind := ", ".join(hosts_of(name for name in by_name if by_name[name] == "use")):

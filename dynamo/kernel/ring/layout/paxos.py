@@ -1,17 +1,13 @@
-"""Paxos among the members, to decide the next layout (Lamport, "Paxos Made Simple", 2001).
+"""Single-decree Paxos for each layout version (Lamport, "Paxos Made Simple", 2001).
 
-Each layout version is a Paxos instance of its own. The members of the ring before it decide it. Any
-member may propose. If a proposer learns that another value may have been decided already, it
-completes that value first. Then it proposes its own for the next version. If too few members can
-have accepted a value, it was never decided, and the proposer drops it. Otherwise a change that
-failed could still happen much later. Changing the ring needs a majority of the members. Reads and
-writes of clients do not depend on this.
+The hosts of the previous ring are the acceptors, and any member may propose. A proposer first
+completes a value that may already be decided. It drops a value that cannot have reached a majority,
+so that a failed change does not take effect much later. Client requests do not depend on this
+consensus.
 
-An acceptor writes its promise to disk before it answers. If its disk was lost or restored from a
-backup, it may have forgotten promises. It says so with its vote, and this vote then counts only if
-all members vote. If a decision was made, at least one of them remembers it. A member that is down
-and that the change removes is left out of "all", because its operator says that it will not come
-back.
+Acceptors persist promises before responding. One whose disk was lost or rolled back flags its vote,
+which then counts only if all acceptors vote, so that one of them remembers any decision. Acceptors
+that are down and removed by the change are exempt.
 """
 
 from __future__ import annotations
@@ -41,7 +37,7 @@ class AcceptorState(msgspec.Struct, frozen=True, array_like=True):
     """Last ballot that the acceptor accepted."""
 
     value: Layout | None = None
-    """The layout that it accepted with that ballot."""
+    """The layout accepted with the ballot `accepted`."""
 
     def about(self, version: int) -> AcceptorState:
         """Return the state for this version.
@@ -80,11 +76,10 @@ class LayoutProposal:
     """The members that may vote."""
 
     needed: int
-    """Votes that are needed. Votes of members that forgot their promises do not count, unless all
-    vote."""
+    """The quorum size. Acceptors that may have lost promises count only if all vote."""
 
     gone: frozenset[str] = frozenset()
-    """Acceptors that are down and that the change removes. "All" does not include them."""
+    """Acceptors that are down and removed by the change. Unanimity does not require them."""
 
     chosen: Layout | None = None
     """The value that the acceptors are asked to accept. None until enough of them have promised."""
@@ -115,10 +110,7 @@ class LayoutProposal:
 
     @property
     def is_free(self) -> bool:
-        """True once the acceptors can be asked to accept the layout that the proposer wants.
-
-        If it is False although enough acceptors have promised, more promises may make it True.
-        """
+        """True once enough promises allow the proposer's own value. More promises may help."""
         return self.heard and self.value_to_accept == self.value
 
     def choose(self) -> Layout:
@@ -139,11 +131,8 @@ class LayoutProposal:
 
     @property
     def value_to_accept(self) -> Layout:
-        """Return the value to accept by the promises so far.
-
-        Only the value with the highest accepted ballot may be decided already, because each
-        proposer follows this rule. If so, it must be kept.
-        """
+        """The value for the accept phase: the highest-ballot accepted value if it may have been
+        decided, otherwise the proposer's own."""
         last = max(self._promises.values(), key=lambda p: p.accepted)
         return last.value if last.value and self._may_be_decided(last.value) else self.value
 
@@ -155,21 +144,18 @@ class LayoutProposal:
         """
         others = {name for name, said in self._promises.items() if said.value != value}
         may_have_accepted = self.acceptor_names - (others - self._forgot)
-        # One of two members can decide alone, and each set of founders decides on its own cluster
-        # (`acceptors`).
+        # A single vote may decide in a ring of two, or at bootstrap (see `acceptors`).
         alone = len(self.acceptor_names) <= 2 or self.version == 1
         return len(may_have_accepted) >= (1 if alone else self.needed)
 
 
 def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[str], int]:
-    """Return the members that decide the layout after `layout`, and how many votes it takes.
+    """Return the acceptors for the layout after `layout`, and the quorum size.
 
-    The first member of each host votes, and a majority of them is needed. The first layout is
-    decided by its own members.
+    Each host's primary process votes. The first layout is decided by its own hosts.
 
-    In a ring of two, either host can remove the other alone, because its operator says that the
-    other will not come back. But a host that leaves needs the vote of the other. Otherwise both
-    could leave at once, each by a layout of its own.
+    In a ring of two, either host can remove the other alone. Decommissioning needs both votes, or
+    both hosts could leave concurrently.
     """
     ring = layout if layout.version else value
     names = frozenset(ring.hosts)
