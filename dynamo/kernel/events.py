@@ -65,24 +65,23 @@ class NoticeReport(msgspec.Struct, frozen=True):
 
 
 def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
-    writes = "the write" if count == 1 else f"the {spoken_count(count, 'write')}"
-    text = f"{target} has received {writes} that {holder} kept for it, in {spoken_time(seconds)}."
-    summary = f"{host_of(target)} has received writes that {host_of(holder)} kept for it."
+    writes = spoken_count(count, "hint")
+    text = f"{target} has received {writes} from {holder} in {spoken_time(seconds)}."
+    summary = f"{host_of(target)} has received hints from {host_of(holder)}."
     if host_of(target) == host_of(holder):
         return Notice("hints_delivered", host_of(target), text, quiet=True)
     return Notice("hints_delivered", host_of(target), text, own=True, summary=summary)
 
 
 def copies_repaired(node: str, count: int, seconds: float) -> Notice:
-    copies = spoken_count(count, "damaged copy", "damaged copies")
-    good = "it with a good one" if count == 1 else "them with good ones"
+    copies = spoken_count(count, "corrupt replica")
     node = host_of(node)
-    text = f"{node} had {copies} on its disk, and has replaced {good} in {spoken_time(seconds)}."
+    text = f"{node} has repaired {copies} on its disk in {spoken_time(seconds)}."
     return Notice("copies_repaired", node, text, own=True)
 
 
 def bucket_made(bucket: str, node: str) -> Notice:
-    return Notice("bucket_made", host_of(node), f"The bucket {bucket} was made.", own=True)
+    return Notice("bucket_made", host_of(node), f"The bucket {bucket} was created.", own=True)
 
 
 def bucket_deleted(bucket: str, node: str) -> Notice:

@@ -81,7 +81,7 @@ class Metrics:
             registry=self._registry,
         )
         self._corrupt = Counter(
-            "dynamo_corrupt", "Corrupt copies found", ("kind",), registry=self._registry
+            "dynamo_corrupt", "Corrupt replicas found", ("kind",), registry=self._registry
         )
         for kind in KINDS:
             self._corrupt.labels(kind)
@@ -182,7 +182,7 @@ class Metrics:
         )
         operations = CounterMetricFamily(
             "dynamo_replica_operations",
-            "Operations asked of other replicas",
+            "Requests sent to other replicas",
             labels=("operation", "outcome"),
         )
         for pair, count in sorted(self._outcomes.items()):
@@ -216,7 +216,7 @@ def _request_metrics(
     yield answered
     seconds = HistogramMetricFamily(
         f"{prefix}_request_seconds",
-        "Seconds from the last header to the last byte of the answer",
+        "Latency from the end of the request headers to the end of the response",
         labels=labels,
     )
     bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]

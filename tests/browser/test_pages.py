@@ -13,7 +13,7 @@ PAGES = {
     "": "n3 is away. Nothing is refused, nothing is lost.",
     "node/n1": "Background work",
     "node/n3": "Gone for good?",
-    "activity": "n3 is away: it does not answer.",
+    "activity": "n3 is down: it does not respond.",
     "where/photos/harbour.jpg": "3.4 MB",
     "files/photos/": "harbour.jpg",
     "keys/DK1": "reads photos, writes photos/2026/, makes buckets",

@@ -189,9 +189,9 @@ def test_the_next_run_forgets_an_added_node_that_has_left(demo: Demo, tmp_path: 
 
 
 def test_repairs_are_told_once_and_in_the_words_of_the_nodes(demo: Demo) -> None:
-    got = "n3 has received the 7 writes that n1 kept for it, in 0.1 s."
+    got = "n3 has received 7 hints from n1 in 0.1 s."
     demo.happen("hints_delivered", "n3", got)
-    demo.happen("bucket_made", "n1", "The bucket demo was made.")
+    demo.happen("bucket_made", "n1", "The bucket demo was created.")
     demo.pass_time(2)
     assert got not in demo.out.getvalue()  # n3 was never away. It was only slow.
     demo.press("k")

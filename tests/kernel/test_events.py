@@ -28,27 +28,27 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
             events.hints_delivered("n3", "n1", 412, 0.9),
             "hints_delivered",
             "n3",
-            "n3 has received the 412 writes that n1 kept for it, in 0.9 s.",
+            "n3 has received 412 hints from n1 in 0.9 s.",
         ),
         (
             events.hints_delivered("n3", "n1", 1, 0.9),
             "hints_delivered",
             "n3",
-            "n3 has received the write that n1 kept for it, in 0.9 s.",
+            "n3 has received 1 hint from n1 in 0.9 s.",
         ),
         (
             events.copies_repaired("n2", 1, 0.2),
             "copies_repaired",
             "n2",
-            "n2 had 1 damaged copy on its disk, and has replaced it with a good one in 0.2 s.",
+            "n2 has repaired 1 corrupt replica on its disk in 0.2 s.",
         ),
         (
             events.copies_repaired("n2", 3, 0.2),
             "copies_repaired",
             "n2",
-            "n2 had 3 damaged copies on its disk, and has replaced them with good ones in 0.2 s.",
+            "n2 has repaired 3 corrupt replicas on its disk in 0.2 s.",
         ),
-        (events.bucket_made("b", "n1"), "bucket_made", "n1", "The bucket b was made."),
+        (events.bucket_made("b", "n1"), "bucket_made", "n1", "The bucket b was created."),
         (
             events.bucket_deleted("b", "n1"),
             "bucket_deleted",
@@ -105,7 +105,7 @@ def test_a_death_and_a_return_are_told() -> None:
     assert notices.tell_change(change("left", left, alive), 50.0)
     assert notices.tell_change(change("replaced", alive, left), 60.0)
     assert [(each.kind, each.text) for each in told] == [
-        ("died", "n3 is away: it does not answer."),
+        ("died", "n3 is down: it does not respond."),
         ("returned", "n3 is back after 42 s."),
         ("stopped", "n3 was stopped."),
         ("replaced", "n3 runs with a new disk. It copies its data from the other nodes."),

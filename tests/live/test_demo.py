@@ -259,7 +259,7 @@ def test_a_newcomer_sees_a_node_die_and_nothing_fail(tmp_path: Path, start: Star
     terminal.wait_for(r"[1-9]\d* files? written and read each second, \S*0 failed")
     os.write(terminal.main, b"s")
     terminal.wait_for("n3 is back after")
-    terminal.wait_for(r"n3 has received the \d+ writes that n[12] kept for it")
+    terminal.wait_for(r"n3 has received \d+ hints from n[12]")
     os.write(terminal.main, b"q")
     terminal.wait_for("all nodes have stopped")
     assert process.wait(timeout=60) == 0

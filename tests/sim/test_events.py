@@ -10,7 +10,7 @@ def texts(cluster: Cluster, at: str) -> list[str]:
     told = cluster.ask("/v1/events?past=100", at=at)["events"]
     assert told == sorted(told, key=lambda event: event["at"], reverse=True)
     assert all(set(event) == {"at", "node", "kind", "text"} for event in told)
-    return [event["text"].partition(", in ")[0].partition(" after ")[0] for event in told[::-1]]
+    return [event["text"].partition(" in ")[0].partition(" after ")[0] for event in told[::-1]]
 
 
 def test_any_node_tells_what_happened_to_all() -> None:
@@ -18,7 +18,7 @@ def test_any_node_tells_what_happened_to_all() -> None:
     cluster = Cluster(3, cluster={"partitions": 32, "secret": "s"})
     cluster.run(10)
     before = texts(cluster, "n1")
-    assert before[-1] == "The bucket b was made."
+    assert before[-1] == "The bucket b was created."
     cluster.kill("n3")
     cluster.run(5)
     for number in range(6):
@@ -26,10 +26,10 @@ def test_any_node_tells_what_happened_to_all() -> None:
     cluster.start("n3")
     cluster.run(10)
     news = texts(cluster, "n1")[len(before) :]
-    assert news[:2] == ["n3 is away: it does not answer.", "n3 is back"]
+    assert news[:2] == ["n3 is down: it does not respond.", "n3 is back"]
     assert sorted(news[2:]) == [
-        "n3 has received the 3 writes that n1 kept for it",
-        "n3 has received the 3 writes that n2 kept for it",
+        "n3 has received 3 hints from n1",
+        "n3 has received 3 hints from n2",
     ]
     assert set(news[2:]) <= set(texts(cluster, "n3")), "a node hears again what it missed"
 

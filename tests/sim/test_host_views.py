@@ -62,7 +62,7 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     with capturedLogs() as logged:
         cluster.kill("n2/1")
         cluster.run(15)
-    away = {line.partition(" is away (")[0] for line in map(formatEvent, logged)}
+    away = {line.partition(" is down (")[0] for line in map(formatEvent, logged)}
     assert away & {"n2", "n2 (process 1)"} == {"n2 (process 1)"}
     says = "n2 is up, but 1 of its 2 processes is away (process 1)."
     assert problems(cluster, "n1/2") == problems(cluster, "n2/2") == [("process_away", says)]
@@ -80,9 +80,9 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     cluster.start("n2")
     cluster.run(15)
     news = texts(cluster, "n1")[before:]
-    assert news[:2] == ["n2 is away: it does not answer.", "n2 is back"]
+    assert news[:2] == ["n2 is down: it does not respond.", "n2 is back"]
     assert len(news) == len(set(news))
-    assert set(news[2:]) <= {f"n2 has received writes that {n} kept for it." for n in ("n1", "n3")}
+    assert set(news[2:]) <= {f"n2 has received hints from {n}." for n in ("n1", "n3")}
 
     cluster.kill("n2")
     cluster.kill("n3")

@@ -356,7 +356,7 @@ class MadeUpCluster:
                 self.demo[name] = "killed"
             self.publish("members", {"members": [gone, *keepers]})
             self.publish("problems", self.problems())
-        self.happen("died", name, f"{name} is away: it does not answer.")
+        self.happen("died", name, f"{name} is down: it does not respond.")
 
     def start(self, name: str) -> None:
         """Let a member come back. It gets what it missed."""

@@ -398,13 +398,13 @@ class Runner:
         run.faults += 1
         if failure.check(DynamoError, CancelledError):
             log.debug(
-                "Background task {task} could not go on and is tried again later: {why}",
+                "Background task {task} was interrupted and will be retried: {why}",
                 task=run.task.name,
                 why=failure.getErrorMessage(),
             )
         else:
             log.failure(
-                "Background task {task} failed and is tried again later",
+                "Background task {task} failed and will be retried",
                 failure=failure,
                 task=run.task.name,
             )

@@ -23,7 +23,7 @@ from dynamo.log import FaultLog, make_logger
 SAVE_AGAIN_S = 1.0
 """Retry interval if the actor id cannot be persisted."""
 
-NOT_STORED = "This node cannot store its actor, so it does not serve yet and tries again: {why}"
+NOT_STORED = "This node cannot store its actor id, so it is not ready; retrying: {why}"
 
 log = make_logger()
 
@@ -77,7 +77,7 @@ class ActorAllocator:
                 await self._node_state.save_actors()
             except Exception as error:
                 log.error(
-                    "The actors of the other members could not be stored. This node tries again "
+                    "The actor ids of the other members could not be stored. This node tries again "
                     "when one of them changes: {f}",
                     f=error,
                 )

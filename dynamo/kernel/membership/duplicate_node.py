@@ -41,7 +41,7 @@ async def has_to_yield(identity: NodeIdentity, there: Peer, address: str) -> boo
     log.error(
         "Another process runs as {name} at {address}, on a copy of this data directory. "
         "{which} process stops serving. Give it a node.name of its own, and set its "
-        "node.data_dir to a new folder. Keep the old folder.",
+        "node.data_dir to a new directory. Keep the old directory.",
         name=mine.name,
         address=address,
         which="This" if stops else "That",

@@ -69,7 +69,7 @@ class MemberNotices:
         if member.liveness is Liveness.LEFT:
             return None if running else Notice("stopped", host, f"{host} was stopped.", cause)
         self.died[member.name] = now
-        text = f"{host} is away: it does not answer."
+        text = f"{host} is down: it does not respond."
         return None if running else Notice("died", host, text, cause)
 
     def _is_disk_news(self, name: str, now: float) -> bool:
@@ -85,9 +85,9 @@ class MemberNotices:
 
 _SAID = {
     "udp_blocked": "{name} answers over TCP but not over UDP.",
-    "name_contended": "Another live node at {detail} is named {name!r} too. This node waits for it "
-    "to go. Give each node its own node.name.",
-    "other_cluster": "{name} belongs to cluster {detail!r}. Take it out of cluster.seeds.",
+    "name_contended": "Another live node at {detail} is named {name!r} too. This node waits until "
+    "that one stops. Give each node its own node.name.",
+    "other_cluster": "{name} belongs to cluster {detail!r}. Remove it from cluster.seeds.",
     "refuted": "Other members reported this node as {name} ({detail}). It has told them that "
     "it is up.",
     "stalled": "This process did not run for {detail} s. Its host may be overloaded.",
@@ -97,11 +97,11 @@ _SAID = {
 
 _WORDS = {
     "joined": "is a member of this cluster",
-    "changed": "describes itself anew",
-    "suspected": "may be away",
-    "cleared": "is not away",
-    "failed": "is away",
-    "reaped": "is not known any more",
+    "changed": "has updated its gossip metadata",
+    "suspected": "is suspected to be down",
+    "cleared": "is no longer suspected",
+    "failed": "is down",
+    "reaped": "was dropped from the member list",
 }
 """The log text for each membership event."""
 

@@ -437,7 +437,7 @@ class Membership:
             self.readiness.trouble = f"The name {self.name!r} belongs to another node{where}."
             log.critical(
                 "{why} This node serves no more requests. Stop it. It can join again under another "
-                "node.name, with node.data_dir set to a new folder. Keep the old folder.",
+                "node.name, with node.data_dir set to a new directory. Keep the old directory.",
                 why=self.readiness.trouble,
             )
         elif self._stop_announced is not None and not self._stop_announced.called:
@@ -539,10 +539,10 @@ class Membership:
                 "because it has left. The other members have all its data."
                 if has_handed_over
                 else "because it left or was removed. Others hold its data. But if it was down "
-                "when it was removed, they lack the files that had no other copy."
+                "when it was removed, they lack the files that had no other replica."
             )
             if is_first(self.name):
-                why += " To let it join again, set node.data_dir to a new folder."
+                why += " To let it join again, set node.data_dir to a new directory."
             self.readiness.trouble = f"{self.name} is not in the ring any more, {why}"
             log.info("{why}", why=self.readiness.trouble)
             self.gossip.update_description(role=Role.LEAVING)

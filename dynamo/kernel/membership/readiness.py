@@ -98,9 +98,9 @@ class Readiness:
                 verb = "belongs" if len(absent) == 1 else "belong"
                 return (
                     f"{spoken_names(absent)} {verb} to this cluster and must answer first. If a "
-                    "node is gone for good, start an empty one with its name."
+                    "node is permanently lost, start an empty one with its name."
                 )
-            return "No cluster exists yet. The live node whose name comes first will found it."
+            return "No cluster exists yet. The live node whose name comes first will bootstrap it."
         return self._peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
 
     def may_take_part(self) -> bool:

@@ -23,9 +23,9 @@ def check_bucket(name: str) -> str:
     if not name:
         raise BadRequest("missing_field", "The bucket's name is empty.")
     if _FORBIDDEN.search(name):
-        raise _bad("A bucket's name has no slash and no control characters.")
+        raise _bad("A bucket name must not contain slashes or control characters.")
     if _size(name) > BUCKET_BYTES_MAX:
-        raise _bad(f"A bucket's name has at most {BUCKET_BYTES_MAX} bytes of UTF-8.")
+        raise _bad(f"A bucket name must not exceed {BUCKET_BYTES_MAX} bytes of UTF-8.")
     return name
 
 
@@ -34,9 +34,9 @@ def check_key(key: str) -> str:
     if not key:
         raise BadRequest("missing_field", "The file's name is empty.")
     if "\0" in key:
-        raise _bad("A file's name has no NUL character.")
+        raise _bad("A file name must not contain a NUL character.")
     if _size(key) > KEY_BYTES_MAX:
-        raise _bad(f"A file's name has at most {KEY_BYTES_MAX} bytes of UTF-8.")
+        raise _bad(f"A file name must not exceed {KEY_BYTES_MAX} bytes of UTF-8.")
     return key
 
 

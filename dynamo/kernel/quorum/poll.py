@@ -153,11 +153,11 @@ class Poll(Generic[K, T]):
                 self.note_answer(name, result)
             else:
                 if not result.check(DynamoError, CancelledError, TimeoutError):
-                    log.failure("A bug in this program stopped a request to a node", result)
+                    log.failure("Internal error in a request to a peer", result)
                 assert result.value is not None
                 self.note_error(name, result.value)
         except Exception:  # An errback for this would cost time with every answer.
-            log.failure("A bug in this program stopped the handling of a node's answer")
+            log.failure("Internal error while handling a peer's response")
         finally:
             self._noting -= 1
         if self._is_waiting:

@@ -99,24 +99,24 @@ class ContextTokens:
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
         """Return a token's context. Raises `BadRequest` if the token is invalid for this file."""
         if len(token) > TOKEN_CHARS_MAX:
-            raise _bad("The context is too long. This cluster did not give it out.")
+            raise _bad("The context is too long. This cluster did not issue it.")
         try:
             raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
         except (binascii.Error, ValueError):
-            raise _bad("The context is not valid. This cluster did not give it out.") from None
+            raise _bad("The context is not valid. This cluster did not issue it.") from None
         for seal in self.accepted_seals():
             head, packed = raw[: 1 + seal.size], raw[1 + seal.size :]
             if hmac.compare_digest(head, seal.head(packed, bucket_id, key)):
                 break
         else:
             raise _bad(
-                "This cluster did not give out the context for this file, or it is damaged. Read "
-                "the file again and send the context of that answer."
+                "This cluster did not issue the context for this file, or it is damaged. Read "
+                "the file again and send the context of that response."
             )
         try:
             context = _decoder.decode(packed)
         except (msgspec.MsgspecError, RecursionError):
-            raise _bad("The context is not valid. This cluster did not give it out.") from None
+            raise _bad("The context is not valid. This cluster did not issue it.") from None
         if len(context) > ACTORS_MAX or not all(
             0 < counter < COUNTER_LIMIT and 0 < len(actor) <= ACTOR_CHARS_MAX
             for actor, counter in context.items()

@@ -271,6 +271,8 @@ def test_tombstones_end_a_page_only_where_clients_can_continue(monkeypatch) -> N
     monkeypatch.setattr(listing, "UNLISTED_MAX", 2)
     s3 = S3Cluster()
     s3.make_bucket(BOX[1:])
+    for node in s3.cluster.up:
+        node.background.runner.pause("tombstones")
     for key in ("a/", *(f"a/{number}" for number in range(9))):
         s3.put(key, b"", BOX[1:])
         assert s3.ask("DELETE", f"{BOX}/{key}").status == 204

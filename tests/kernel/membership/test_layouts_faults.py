@@ -72,7 +72,7 @@ def test_only_the_majority_side_of_a_split_changes_the_ring(first: str) -> None:
         asked = [Asked(changes(n1).remove("n5")), Asked(changes(n3).remove("n1"))]
         cluster.until(lambda: all(a.done for a in asked), "both are answered")
         with pytest.raises(
-            NotReady, match=r"Most members .* have to agree .* too few did: (n\d: .*)+"
+            NotReady, match=r"A ring change needs a majority .* too few agreed: (n\d: .*)+"
         ):
             asked[0].result()
         assert n1.view.layout == before
@@ -220,7 +220,7 @@ def test_a_member_that_was_removed_while_it_was_down_never_serves_again() -> Non
             served.append(n4.view.joined)
         assert not any(served)
         assert n4.layout_store.out
-        assert "they lack the files that had no other copy" in n4.view.why_not_joined()
+        assert "they lack the files that had no other replica" in n4.view.why_not_joined()
         assert one_ring(cluster, "n1", "n2", "n3")
 
 
@@ -249,7 +249,7 @@ def test_the_ring_cannot_change_while_half_of_the_members_are_down() -> None:
         cluster.nodes[name].kill()
     dead(cluster, "n3", "n4", for_=n1)
     began = cluster.clock.seconds()
-    with pytest.raises(NotReady, match=r"Most members of the ring have to agree .*n3: .*n4: "):
+    with pytest.raises(NotReady, match=r"A ring change needs a majority .*n3: .*n4: "):
         ask(cluster, changes(n1).remove("n4"))
     assert cluster.clock.seconds() - began < 10
     assert cluster.start("n5", "n1").view.layout.version == 0
@@ -274,7 +274,7 @@ def test_the_error_names_a_member_that_does_not_answer() -> None:
     n3.kill()
     dead(cluster, "n3", for_=n1)
     n2.drive.hangs = True
-    with pytest.raises(NotReady, match="too few did: n2: no answer; n3: "):
+    with pytest.raises(NotReady, match="too few agreed: n2: no answer; n3: "):
         ask(cluster, changes(n1).remove("n3"))
 
 
@@ -432,7 +432,7 @@ def test_a_vote_after_a_lost_disk_counts_only_if_all_members_vote() -> None:
     n1, n2, n3 = emptied(cluster)
     before = n1.view.layout
     with pytest.raises(
-        NotReady, match="n3: may have forgotten a vote; its own counts if all members vote"
+        NotReady, match="n3: may have lost an earlier vote, so all members must vote"
     ):
         ask(cluster, changes(n1).leave())
     said: list[Any] = []
@@ -480,7 +480,7 @@ def test_if_most_members_have_forgotten_their_votes_all_must_be_up(together: boo
         dead(cluster, "n3", for_=n1)
         cluster.pass_time(10)
         assert n1.view.layout == before
-        with pytest.raises(NotReady, match="counts if all members vote"):
+        with pytest.raises(NotReady, match="so all members must vote"):
             ask(cluster, changes(n1).leave())
         n3 = cluster.start("n3", "n1")
     cluster.until(lambda: n1.view.layout.version > before.version, "they have voted")

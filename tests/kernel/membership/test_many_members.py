@@ -212,8 +212,8 @@ def test_a_ring_change_waits_for_a_dead_owner_only_if_it_takes_the_only_copy() -
     told.copies = frozenset({1, 3})
     assert not here.can_advance(layout)
     assert here.waits_for(layout) == [
-        "Only n2 can take over some of the data. n2 is down. Start it again. If it is gone for "
-        "good, remove it, which loses the files that no other node has: `dynamo ring remove n2`."
+        "Only n2 can take over some of the data. n2 is down. Start it again. If it is permanently "
+        "lost, remove it, which loses the files that no other node has: `dynamo ring remove n2`."
     ]
     records["n2"] = record("n2", layout=7, synced=7, liveness=Liveness.DEAD)
     assert here.can_advance(layout), "n2 had the data before it died"
@@ -235,7 +235,9 @@ def test_a_ring_change_waits_for_owners_that_are_cut_off_together(stage: str) ->
         records[name] = record(name, layout=7, synced=7, liveness=Liveness.DEAD)
     assert not here.can_advance(layout)
     (why,) = here.waits_for(layout)
-    assert why.startswith("Without n2 and n3, most owners of some files are missing. n2 is down.")
+    assert why.startswith(
+        "Without n2 and n3, some files lack a majority of their replicas. n2 is down."
+    )
     assert here.missing_members(layout) == ["n2", "n3"]
     assert here.can_drop_old_ring(layout, "n2") is (stage == "going")
     assert not here.can_drop_old_ring(layout, "n4")
@@ -289,10 +291,10 @@ def test_the_reason_for_a_delayed_ring_change_is_logged_once() -> None:
         return [formatEvent(event) for event in heard]
 
     taking = "Still copying data that they will own, or handing over hints"
-    assert lines(20) == [f"The ring does not change yet: {taking}: n2, n3."]
+    assert lines(20) == [f"The ring change is waiting: {taking}: n2, n3."]
     assert lines(40) == []
     records["n2"] = record("n2", layout=7, synced=7)
-    assert lines(60) == [f"The ring does not change yet: {taking}: n3."]
+    assert lines(60) == [f"The ring change is waiting: {taking}: n3."]
     records["n3"] = record("n3", layout=7, synced=7)
     assert lines(80) == []
 

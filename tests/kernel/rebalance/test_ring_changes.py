@@ -212,7 +212,7 @@ def test_a_node_that_slept_during_a_change_does_not_propose_it_afterwards() -> N
     cluster.start("n3", "n1")
     cluster.schedule.now += 3600
     cluster.until(lambda: asked.done, "it is answered")
-    with pytest.raises(NotReady, match="did not run for a while"):
+    with pytest.raises(NotReady, match="was paused past the deadline"):
         asked.result()
     cluster.pass_time(30)
     assert layouts(cluster) == {before}
@@ -228,7 +228,7 @@ def test_a_node_that_sleeps_during_a_vote_does_not_end_it_afterwards() -> None:
     cluster.pass_time(0.15)
     cluster.schedule.now += 3600
     cluster.until(lambda: asked.done, "it is answered")
-    with pytest.raises(NotReady, match="did not run for a while"):
+    with pytest.raises(NotReady, match="was paused past the deadline"):
         asked.result()
     cluster.pass_time(10)
     assert layouts(cluster) == {before}
@@ -243,7 +243,7 @@ def refused_leave(op: type[PeerRequest]) -> tuple[GossipCluster, str]:
     links = [cluster.link("n2", other) for other in ("n1", "n3")]
     for link in links:
         link.refuse = lambda sent: NotReady("cut") if isinstance(sent, op) else None
-    with pytest.raises(NotReady, match="too few did: n1: cut; n3: cut") as raised:
+    with pytest.raises(NotReady, match="too few agreed: n1: cut; n3: cut") as raised:
         ask(cluster, changes(cluster.nodes["n2"]).leave(force=True))
     for link in links:
         link.refuse = lambda sent: None
@@ -434,7 +434,7 @@ def test_a_leave_that_waits_for_a_dead_member_can_be_cancelled_to_remove_that_on
     assert "Only n2 can take over" in why
     with pytest.raises(Refused) as refused:
         cluster.run(n1.changing.remove("n2", force=True))
-    assert str(refused.value).endswith("Or let them stay first: `dynamo ring cancel n3`.")
+    assert str(refused.value).endswith("Or cancel their departure first: `dynamo ring cancel n3`.")
     cluster.run(n3.changing.cancel_leave())
     cluster.pass_time(1)
     cluster.run(n1.changing.remove("n2", force=True))

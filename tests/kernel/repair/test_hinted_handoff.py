@@ -61,13 +61,13 @@ def test_people_hear_when_a_member_has_all_that_it_missed() -> None:
     hinted_handoff.member_appeared("n3")
     away(cluster, "n3", 5)
     cluster.hand_off()
-    assert [each.text.partition(", in ")[0] for each in told] == [
-        "n3 has received the 200 writes that n1 kept for it"
+    assert [each.text.partition(" in ")[0] for each in told] == [
+        "n3 has received 200 hints from n1"
     ]
     away(cluster, "n3", 1)
     hinted_handoff.member_appeared("n3")
     cluster.hand_off()
-    assert told[-1].text.startswith("n3 has received the write that n1 kept for it, in 0.")
+    assert told[-1].text.startswith("n3 has received 1 hint from n1 in 0.")
 
 
 def test_only_hints_for_healthy_members_count_as_deliverable() -> None:

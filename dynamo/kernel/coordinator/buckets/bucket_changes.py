@@ -341,8 +341,8 @@ class BucketCoordinator:
         if await self._publish_creation(known, restored, until) is None:
             return await self.register.latest(name, until)
         log.warn(
-            "Bucket {name} is there again. After its deletion, clients stored files in it through "
-            "nodes that were cut off from most others.",
+            "Bucket {name} was recreated. After its deletion, clients stored files in it through "
+            "nodes that were partitioned from the majority.",
             name=repr(name),
         )
         self.tell(bucket_made(name, self.view.name))
@@ -429,8 +429,9 @@ class BucketCoordinator:
         recovering = [m.name for m in self.view.members() if m.refill is not None]
         if recovering:
             raise NotReady(
-                f"{' and '.join(recovering)} must first recover lost data and may need all copies. "
-                "Then the bucket can have fewer. `dynamo status` shows the progress."
+                f"{' and '.join(recovering)} must first recover lost data and may need all "
+                "replicas. Lower the replication factor afterwards. `dynamo status` shows the "
+                "progress."
             )
 
     async def _announce(self, intent: Bucket, until: float) -> bool:
@@ -450,7 +451,7 @@ def require_generation(known: Bucket) -> None:
     if known.generation == GENERATIONS_MAX:
         raise BadRequest(
             "bucket_name_used_up",
-            f"This name is used up, because {describe_name(known.name)} was made "
+            f"This name is used up, because {describe_name(known.name)} was created "
             f"{GENERATIONS_MAX} times. Use another name.",
         )
 

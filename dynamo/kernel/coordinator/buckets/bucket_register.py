@@ -157,7 +157,7 @@ class BucketRegister:
         """Relay bucket metadata to a member that the sender cannot reach directly."""
 
         def late(result: Any, seconds: float) -> Any:
-            raise PeerUnreachable(op.to, f"said nothing for {seconds:g} s")
+            raise PeerUnreachable(op.to, f"did not respond for {seconds:g} s")
 
         told = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
         return told.addTimeout(READ_S, self.clock, late)
@@ -244,7 +244,7 @@ class BucketRegister:
             await deferLater(self.clock, pause)  # type: ignore[arg-type]
         while True:
             if self._now() >= until:
-                raise PeerUnreachable(name, "was not told in time", sent=tries > 0)
+                raise PeerUnreachable(name, "did not receive the change in time", sent=tries > 0)
             told = self._try_to_tell(name, bucket, tries)
             try:
                 return await told.addTimeout(patience, self.clock)

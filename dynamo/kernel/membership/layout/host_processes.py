@@ -146,7 +146,8 @@ class HostMembers:
         name = self.me.name
         if older := self._older_members(layout, DISK_SIZES):
             return (
-                f"The disks of {name} get their shares only when all members run this release. "
+                f"The disks of {name} are assigned partitions only when all members run this "
+                "release. "
                 f"Upgrade {spoken_names(older)}."
             )
         ready, absent = self._with_disks(self.me, layout)
@@ -184,9 +185,7 @@ class HostMembers:
         def is_ready(disk: HostDisk) -> bool:
             name = member_name(first.name, disk.index)
             if disk.fault and disk.index:
-                return layout.in_ring(
-                    name
-                )  # A failing disk that joined would block the ring change.
+                return layout.in_ring(name)  # Adding a failing disk would block the change.
             return not disk.index or self._is_ready(layout, name)
 
         disks, present = self._disks_of(first.name), on_host(layout.next_members, first.name)

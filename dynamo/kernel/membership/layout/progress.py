@@ -187,12 +187,14 @@ class LayoutProgress:
             ]
         untaken = self._untaken(layout)
         found = {
-            "{} must be there to join.": [name for name in absent if not layout.in_ring(name)],
+            "{} must be up to join.": [name for name in absent if not layout.in_ring(name)],
             "{} must hand over data before leaving.": leavers,
             "Only {} can take over some of the data.": (
                 [] if any(self.is_awaited(layout, name) for name in untaken) else list(untaken)
             ),
-            "Without {}, most owners of some files are missing.": list(self.left_behind(layout)),
+            "Without {}, some files lack a majority of their replicas.": list(
+                self.left_behind(layout)
+            ),
         }
         named: set[str] = set()
         for why, names in found.items():  # One reason is enough for each member.
@@ -205,11 +207,12 @@ class LayoutProgress:
         host, (name, *_) = missing
         if not self.is_running(name) and self.is_running(host):
             if any(m.size and belongs_to(m.name, host) for m in self._mine.ring.members):
-                return f"Its disk {name} is away. `dynamo doctor` says what to do."
+                return f"Its disk {name} is down. `dynamo doctor` says what to do."
             return f"Its process {name} is down. The log of {host} says why."
         if not self.is_running(name):
             return (
-                f"{host} is down. Start it again. If it is gone for good, remove it, which loses "
+                f"{host} is down. Start it again. If it is permanently lost, remove it, which "
+                "loses "
                 f"the files that no other node has: `dynamo ring remove {quote(host)}`."
             )
         return f"{name} is up, but {self._host.blocker(name)}. `dynamo doctor` says what to do."
@@ -225,7 +228,7 @@ class LayoutProgress:
         # Log each reason once, and only if it is unchanged since the last check.
         if self._why and self._why == before != self._told:
             self._told = before
-            log.info("The ring does not change yet: {why}", why=before)
+            log.info("The ring change is waiting: {why}", why=before)
 
     def left_behind(self, layout: Layout) -> tuple[str, ...]:
         """Return unavailable owners that could still form a quorum on the old ring, or ().

@@ -114,12 +114,12 @@ class BallotRound:
     def _take(self, reply: LayoutReply, name: str, is_prepare: bool) -> None:
         if reply.layout.order > (self.newer or self._base).order:
             if not reply.layout.members:
-                self.faults[name] = "belongs to another cluster, which was founded separately"
+                self.faults[name] = "belongs to another cluster, which was bootstrapped separately"
                 return
             self.newer = reply.layout
         if reply.yes:
             if reply.forgot:
-                self.faults[name] = "may have forgotten a vote; its own counts if all members vote"
+                self.faults[name] = "may have lost an earlier vote, so all members must vote"
             if is_prepare:
                 self._proposal.add_promise(name, reply.promise, forgot=reply.forgot)
             else:

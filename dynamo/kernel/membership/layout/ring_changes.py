@@ -97,7 +97,7 @@ class RingChanges:
                 raise Refused(
                     "ring_changed",
                     f"Since this request the ring has changed from layout {asked.version} to "
-                    f"{base.version}, and with it the place of {name}. Nothing more was done. GET "
+                    f"{base.version}, and with it the role of {name}. Nothing more was done. GET "
                     "/v1/cluster shows the present state.",
                 )
             last, proposed = base, make(base)
@@ -110,7 +110,7 @@ def _too_many_leave(name: str, layout: Layout) -> str:
     """Return the error message for removing a member while too many others are leaving."""
     others = [f"`dynamo ring cancel {n}`" for n in layout.hosts if layout.leaves_by_itself(n)]
     # Their departure may be waiting for this member.
-    stay = f" Or let them stay first: {', '.join(others)}." if others else ""
+    stay = f" Or cancel their departure first: {', '.join(others)}." if others else ""
     return (
         f"Other members are leaving already. Without {name} as well, data that only these members "
         f"hold would be lost. Try again when they have left.{stay}"

@@ -359,7 +359,7 @@ class LayoutService:
             if self._clock.seconds() >= until + LATE_S:
                 # The client has given up by now, and may have changed its mind.
                 raise NotReady(
-                    f"{self.me.name} did not run for a while, so it gave up this change."
+                    f"{self.me.name} was paused past the deadline, so it abandoned this change."
                 )
             return make(base)
 
@@ -384,7 +384,7 @@ class LayoutService:
                     why = f"layout {base.version} of the ring"
                     raise NotReady(f"{', '.join(late)} must first use {why}. Try again soon.")
                 raise NotReady(
-                    "Most members of the ring have to agree to change it, and too few did: "
+                    "A ring change needs a majority of the members, and too few agreed: "
                     f"{self._proposer.why}."
                 )
             tries += 1
