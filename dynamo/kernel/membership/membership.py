@@ -160,16 +160,11 @@ class Membership:
     def start(self, local: Replica, mover: DataMover) -> None:
         """Start to gossip. The port must be open already. `local` is this node's own replica."""
         self._local, self._mover = local, mover
-        for member in self._node_state.remembered:
-            if member.name == self.name or member.has_left:
-                continue
-            if member.liveness is Liveness.LEFT:
-                self.handshakes.meet(member, appeared=False)
-                self.peers.expect_return(member.name)  # It may have been restarted since.
-            else:
-                # Assume that these members are up, so that they are asked at once. Gossip corrects
-                # it if not.
-                self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
+        for member in self._swim.remembered.possibly_restarted:
+            self.handshakes.meet(member, appeared=False)
+            self.peers.expect_return(member.name)
+        for member in self._swim.remembered.presumed_up:
+            self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
         self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
         self.readiness.start()
         self._seeds.start()

@@ -33,6 +33,7 @@ from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
+from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, index_of, is_first
 
@@ -79,21 +80,15 @@ class Joiner:
     joined: bool = False
     """True once this node has joined or bootstrapped a cluster."""
 
-    def start(
-        self, seeds: Iterable[str], remembered: Iterable[MemberRecord], is_complete: bool
-    ) -> None:
+    def start(self, seeds: Iterable[str], remembered: RememberedMembers, is_complete: bool) -> None:
         """Start cluster discovery, or bootstrap a new cluster if there is nobody to contact."""
         local = self._local
         self._wait, self._is_new = local.settings.seed_interval, not local.claimed
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
-        for member in remembered:
-            if member.name == local.me.name or validation_error(member):
-                continue
-            if member.liveness is Liveness.LEFT:
-                self._liveness.remember(member)
-            else:
-                self._table.remembered[member.name] = member
+        for member in remembered.presumed_down:
+            self._liveness.remember(member)
+        self._table.remembered.update((member.name, member) for member in remembered.presumed_up)
         if local.claimed:
             self._refutation.claim()
         if self._table.remembered:

@@ -61,6 +61,7 @@ from dynamo.kernel.gossip.swim.messages import (
 )
 from dynamo.kernel.gossip.swim.probing import Outcome, Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
+from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.reminders import Reminders
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.gossip.swim.state import NEVER, Awareness, MachineState
@@ -96,7 +97,7 @@ class SwimMachine:
         self._joiner = Joiner(
             *shared, self._liveness, self._refutation, self._prober, self._introductions
         )
-        self._remembered = tuple(remembered)
+        self.remembered = RememberedMembers(me.name, remembered)
         self._started = False
 
     # State that callers may read.
@@ -167,8 +168,7 @@ class SwimMachine:
         self._started = True
         self._prober.start()
         self._local.timers.set((self._reap,), now + self._local.settings.tombstone_seconds / 8)
-        self._joiner.start(seeds, self._remembered, is_complete)
-        self._remembered = ()
+        self._joiner.start(seeds, self.remembered, is_complete)
         return self._leave_call()
 
     def update_seeds(self, now: float, seeds: Iterable[str], *, is_complete: bool) -> list[Effect]:
