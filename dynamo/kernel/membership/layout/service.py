@@ -279,7 +279,6 @@ class LayoutService:
             # A member without an actor id, or from another lineage, has lost its earlier votes.
             is_new = not self._layout_store.node_state.actor or (old.version > 0 and not same)
             forgot = is_new and layout.knows(me)
-            self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
             news = await self._layout_store.adopt(layout, refill=gains, out=out, forgot=forgot)
@@ -287,6 +286,7 @@ class LayoutService:
         except Exception as error:
             raise NotReady(f"{me} cannot store a layout of the ring: {error}") from error
         if news and not self._stopped:
+            self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
             self._take(layout)
             self.advance_progress()
             self._host.layout_changed(self._layout_store.out, old.has_handed_over(me))
