@@ -28,10 +28,10 @@ help: ## this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 # Python must keep the compiled code, or each start takes seconds longer.
-run: $(NODE_STAMP) ## start three nodes on this machine, to use and to break them
+run: $(NODE_STAMP) ## start three nodes on this machine, as an interactive demo
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
-# Sets of texts have the same order in each run, so all tests try the same examples.
+# Sets of strings iterate in the same order in each run, so all tests use the same examples.
 offline live quick test-clients: export PYTHONHASHSEED := 0
 
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
@@ -77,13 +77,13 @@ quick: $(STAMP) ## linters, types and the quick tests of the core, in under a mi
 	$(BIN)/python -m pytest -n auto --dist worksteal -m "not slow" tests/kernel/model tests/kernel/ring \
 		tests/kernel/quorum tests/kernel/gossip tests/kernel/wire tests/config tests/text
 
-mutants: $(STAMP) ## does the simulator find every seeded fault (ARGS="--only NAME")
+mutants: $(STAMP) ## mutation tests: check that the simulator detects each seeded bug (ARGS="--only NAME")
 	@$(BIN)/python -m tests.mutants $(ARGS)
 
-fuzz: $(STAMP) ## changed requests of real clients, for ten minutes (ARGS="--seconds 60")
+fuzz: $(STAMP) ## fuzz with mutated requests of real clients for ten minutes (ARGS="--seconds 60")
 	@$(BIN)/python -m tests.fuzz $(ARGS)
 
-sim: $(STAMP) ## simulate clusters on which things go wrong (SEEDS=200, START=1)
+sim: $(STAMP) ## simulate clusters under fault injection (SEEDS=200, START=1)
 	@$(BIN)/python -m dynamo.sim --seeds $(SEEDS) --start $(START)
 
 lowest: $(STAMP) ## all tests with the lowest version of every dependency that setup.py allows
@@ -125,7 +125,7 @@ docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a brok
 		--doctree-dir build/doctrees . build/docs
 	@echo "Open build/docs/index.html, or serve it: python3 -m http.server -b 127.0.0.1 -d build/docs"
 
-pictures: $(STAMP) ## take the pictures of the console anew that the README shows; three minutes
+pictures: $(STAMP) ## regenerate the console screenshots in the README; three minutes
 	@$(BIN)/python -m docs.pictures.take
 
 # Files of an earlier build would get into the package again.
@@ -174,7 +174,7 @@ $(DOCS_STAMP): $(NODE_STAMP)
 	@touch $@
 
 # The clients need their own versions of the AWS libraries, and awscli an older docutils.
-# Restic comes from the system's packages. Only its file is taken, so this needs no rights.
+# Restic comes from the system's packages. Only its file is taken, so this needs no root privileges.
 # MinIO, its client and Garage come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
