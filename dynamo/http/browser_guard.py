@@ -74,7 +74,7 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
         _refuse_delivery(head)
         if _asked_by_other_site(head.fields, sent, known):
             raise BadRequest(
-                "other_site", "A web page of another site may not change anything.", 403
+                "other_site", "Cross-site write requests from browsers are not allowed.", 403
             )
 
     return check
@@ -154,7 +154,7 @@ def _require_port(host: str, other_ports: Container[str]) -> None:
 def _misdirected(host: str) -> BadRequest:
     return BadRequest(
         "misdirected",
-        f"This node does not answer to the host name {_PORT.sub('', host)!r}. "
+        f"This node does not accept the host name {_PORT.sub('', host)!r}. "
         "If it should, add the name to `advertise.names` in its configuration.",
         421,
     )

@@ -114,13 +114,11 @@ class FileCertificate:
         except BadCertificate as error:
             if str(error) != self._problem:
                 self._problem = str(error)
-                log.error(
-                    "The new certificate is not used, and the old one stays: {why}", why=error
-                )
+                log.error("Certificate reload failed; the old one remains in use: {why}", why=error)
             return
         self._problem = ""
         names = ", ".join(map(str, self._files))
-        log.info("The new certificate in {files} is used from now on", files=names)
+        log.info("Loaded the new certificate from {files}", files=names)
         if authorities != self._authorities:
             self._authorities = authorities
             self._on_new_authorities()
@@ -179,7 +177,7 @@ def _read_key(data: bytes) -> str:
     try:
         load_pem_private_key(text.encode(), None)
     except UnsupportedAlgorithm:
-        raise ValueError("has a kind of key that TLS lacks; use RSA, P-256 or Ed25519") from None
+        raise ValueError("has an unsupported key type; use RSA, P-256 or Ed25519") from None
     except (ValueError, TypeError):
         raise ValueError("has a private key that is damaged; copy it again") from None
     return text
@@ -199,7 +197,7 @@ def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
     if not any(map(is_own, chain)):
         raise BadCertificate(
             f"{section}.key: The key in {key} does not belong to the certificate in {cert}, which "
-            f"is for {chain[0].subject.rfc4514_string()!r}. Give the key of its request."
+            f"is for {chain[0].subject.rfc4514_string()!r}. Use the key from its CSR."
         )
     chain.sort(key=is_own, reverse=True)
     return CertificateWithKey(b"".join(each.public_bytes(Encoding.PEM) for each in chain), private)
@@ -214,8 +212,8 @@ def explain_refusal(section: str) -> Iterator[None]:
         said = error.args[0][-1][-1] if isinstance(error, SSL.Error) and error.args[0] else error
         why = next((why for word, why in _WEAKNESSES.items() if word in str(said)), "")
         raise BadCertificate(
-            f"{section}.cert: OpenSSL refuses the certificate ({said}). "
-            f"{why or 'Get one with a key of the kind RSA, P-256 or Ed25519.'}"
+            f"{section}.cert: OpenSSL rejects the certificate ({said}). "
+            f"{why or 'Use a certificate with an RSA, P-256 or Ed25519 key.'}"
         ) from None
 
 

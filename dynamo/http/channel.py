@@ -282,7 +282,7 @@ class Channel(ResponseChannel):
             self._take_head()
         if self._end_of_input and self._state is HEAD and not self._buffer:
             if self._partial is not None:
-                self._refuse_bytes(heads.BadHead("The request ended inside its head."))
+                self._refuse_bytes(heads.BadHead("The request headers are incomplete."))
             else:
                 self._close()
 
@@ -568,7 +568,7 @@ class Channel(ResponseChannel):
     def _act_on_deadline(self) -> None:
         """Handle a timeout according to the connection's state."""
         silence = BadRequest(
-            "request_timeout", "The rest of the request did not come in time.", 408
+            "request_timeout", "Timed out waiting for the rest of the request.", 408
         )
         if self._state is HEAD:
             if self._partial is not None:

@@ -32,7 +32,7 @@ def no_such_route(request: Request, failure: Failure) -> NoReturn:
     """Respond with 404, with advice for S3 clients that use the wrong port."""
     if request.is_signed_for_s3:
         raise NotForS3
-    raise NoSuchRoute("Nothing is served under this path.")
+    raise NoSuchRoute("No endpoint exists at this path.")
 
 
 @app.handle_errors

@@ -38,7 +38,7 @@ class NotForS3(NoSuchRoute):
 
     def __init__(self) -> None:
         super().__init__(
-            "This port does not speak S3. `dynamo connect` prints the address that does."
+            "This port does not serve the S3 API. `dynamo connect` prints the S3 endpoint."
         )
 
 

@@ -45,5 +45,5 @@ class WithoutOperators:
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         if request.description.needs in ("admin", "metrics"):
-            raise AccessDenied("admin_port", "Operators use another port of this node.")
+            raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")
         return None if self.others is None else self.others.check(request, arguments)

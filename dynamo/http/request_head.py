@@ -46,7 +46,7 @@ REASONS = (
     ("transfer-encoding", BAD_ENCODING),
     ("method", "The request must begin with a method in capitals, such as GET, and a space."),
     ("url", "The path must begin with a slash. Percent-encode its control characters."),
-    ("after version", "The request line must end with CR LF, directly behind HTTP/1.1."),
+    ("after version", "The request line must end with CR LF, directly after HTTP/1.1."),
     ("expected (cr|lf)", "Each header line must end with CR LF, and have no other CR or LF."),
     ("header|start line", "Each header must be one line, Name: value, without control characters."),
 )
@@ -181,7 +181,7 @@ class Partial:
         if len(data) > BYTES_MAX:
             if data.find(b"\r\n", 0, BYTES_MAX) < 0:
                 raise BadRequest("uri_too_long", f"The URI is longer than {BYTES_MAX} bytes.", 414)
-            detail = f"The request's head is larger than {BYTES_MAX} bytes."
+            detail = f"The request headers are larger than {BYTES_MAX} bytes."
             raise BadRequest("headers_too_large", detail, 431)
         if self._in_target:
             line, end, rest = more.partition(b"\r")

@@ -155,7 +155,7 @@ def _answer(result: Any, request: Request, handlers: Handlers) -> None:
 def _turn_away(request: Request) -> None:
     """Respond with 503 when the port is out of connections or memory."""
     if request.channel.guest:
-        request.answer_error(Overloaded("table of connections"))
+        request.answer_error(Overloaded("connection table"))
     else:
         request.site.budget.refused += 1
         request.answer_error(Overloaded("memory"))

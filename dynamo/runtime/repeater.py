@@ -59,7 +59,7 @@ class Repeater:
         try:
             pause_s = await self.run()
         except Exception:
-            log.failure("Work in the background has failed, and is tried again", failure=Failure())
+            log.failure("A periodic task failed and will be retried", failure=Failure())
         self._is_running = False
         if self._is_woken:
             self.wake()

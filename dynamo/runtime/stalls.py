@@ -52,9 +52,9 @@ class TurnWatch:
             self._unlogged += 1
             return
         self._log_from = now + LOG_EVERY_S
-        more = f" Other long calls since the last such message: {self._unlogged}."
+        more = f" Other slow calls since the last such message: {self._unlogged}."
         log.info(
-            "{name} took {ms} ms, and the node could not answer anybody meanwhile.{more}",
+            "{name} took {ms} ms, blocking all other requests.{more}",
             ms=round(took * 1000),
             name=name,
             more=more if self._unlogged else "",

@@ -81,7 +81,7 @@ async def test_a_copy_under_the_same_name_stops_serving_and_the_original_continu
         await until(refuses, "the copy gives way", 30.0)
         assert (await cluster.ask("copy", "GET", "/readyz")).status == 503
         assert (await cluster.ask("copy", "GET", "/v1/buckets/b/objects/k")).status == 503
-        assert "marks its writes with a new actor name" in copy.log_text()
+        assert "now uses a new vector clock actor" in copy.log_text()
     finally:
         copy.kill()
         del cluster.nodes["copy"]

@@ -97,7 +97,7 @@ async def test_a_node_serves_each_new_client_on_a_system_with_less_than_linux(
     try:
         await cluster.start()
         await deferToThread(connect_often)
-        assert "takes 512 client connections at once" in node.log.read_text()
+        assert "accepts only 512 client connections" in node.log.read_text()
     finally:
         await cluster.close()
 

@@ -51,12 +51,12 @@ def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPat
     process.work(0.134)
     process.work(0.12, "/metrics")
     assert process.watch.counts == {"Timed.work": 1, "/metrics": 1}
-    meanwhile = "and the node could not answer anybody meanwhile."
+    meanwhile = "blocking all other requests."
     assert process.lines == [f"Timed.work took 134 ms, {meanwhile}"]
     process.now += LOG_EVERY_S
     process.work(0.05, "handoff")
     process.work(0.12, "scrub")
-    more = "Other long calls since the last such message: 2."
+    more = "Other slow calls since the last such message: 2."
     assert process.lines[1:] == [f"scrub took 120 ms, {meanwhile} {more}"]
 
 

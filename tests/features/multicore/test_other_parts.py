@@ -51,7 +51,7 @@ def test_only_the_operator_can_give_up_the_files_of_a_process(
 ) -> None:
     config = processes[index]
     unmount(config)
-    with pytest.raises(DynamoError, match="no other node has copies"):
+    with pytest.raises(DynamoError, match="no other node has replicas"):
         start(config)
     assert not (config.node.data_dir / "store").exists()
     (config.node.data_dir / "accept_loss").touch()

@@ -62,7 +62,7 @@ class LivenessRules:
         refused a connection."""
         me, name = self._local.me.name, entry.member.name
         if entry.member.liveness is Liveness.ALIVE:
-            cause = "its port refuses" if refused else "no answer"
+            cause = "connection refused" if refused else "no answer"
             self._accept(entry, entry.member.with_liveness(Liveness.SUSPECT), me, cause)
         else:
             self._confirm(entry, me)
@@ -83,7 +83,7 @@ class LivenessRules:
         Dead and left members keep their state. Running members are suspected, without gossiping the
         suspicion, until there is an update or it times out.
         """
-        cause = "known from before the start"
+        cause = "restored from the stored member list"
         if not member.is_running:
             self._table.put(member, self._local.now)
             if member.liveness is Liveness.DEAD:
@@ -94,7 +94,7 @@ class LivenessRules:
         self._table.put(alive, self._local.now)
         self._local.report_change("joined", alive, None, cause)
         self._begin(self._table.put(suspected, self._local.now))
-        self._local.report_change("suspected", suspected, alive, "not heard of since the start")
+        self._local.report_change("suspected", suspected, alive, "no contact since startup")
 
     def _expire(self, name: str) -> None:
         """Declare a member dead after its suspicion has timed out.

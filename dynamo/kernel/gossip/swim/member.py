@@ -217,5 +217,5 @@ def check(member: MemberRecord) -> MemberRecord:
     if found == "size":
         raise TooLarge("record of a member", MEMBER_BYTES_MAX)
     if found:
-        raise BadRequest("bad_member", f"The record of member {member.name!r} is wrong: {found}.")
+        raise BadRequest("bad_member", f"The record of member {member.name!r} is invalid: {found}.")
     return member

@@ -48,7 +48,7 @@ def check_directory(
         raise OutOfRing(
             f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
             "hold files that were deleted since then. To join again, set node.data_dir to a new "
-            "folder. Keep the old one until you know that the cluster lacks no file.",
+            "directory. Keep the old one until you have verified that no file is missing.",
             layout_store.layout,
             records,
         )
@@ -63,7 +63,7 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
             f"{where} has the data of node {owner}, but this node is named {name}. If it is the "
             f"same node, set node.name to {owner}. Without that setting a node is named after its "
             f"host, whose name may have changed. If {owner} runs elsewhere and this is another "
-            "node, set node.data_dir to a new folder."
+            "node, set node.data_dir to a new directory."
         )
     mine = f"{config.cluster.name}/{config.cluster.partitions}"
     if cluster not in ("", mine):
@@ -71,7 +71,7 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
         raise DynamoError(
             f"{where} belongs to cluster/partitions {cluster}, but the configuration has {mine}. "
             f"Set cluster.name to {cluster_name} and cluster.partitions to {partitions}. These two "
-            "cannot be changed later. For another cluster, set node.data_dir to a new folder."
+            "cannot be changed later. For another cluster, set node.data_dir to a new directory."
         )
 
 
@@ -100,7 +100,7 @@ def notice_copy(engine: Engine, where: str | os.PathLike[str], rng: Random) -> b
         sole_outcome(outcomes)  # Without the new epoch, this node must not start.
         log.warn(
             "The data directory {where} was copied or moved. If a node still runs on the original, "
-            "stop one of the two. This node marks its writes with a new actor name from now on.",
+            "stop one of the two. This node now uses a new vector clock actor.",
             where=where,
         )
     return moved

@@ -162,14 +162,14 @@ class _Opening:
         if self.label is not None or self._has_chunks():
             self._refuse(
                 f"{self.store} has no store, but {self.chunks} belongs to one. If the store is on "
-                "a disk of its own, mount that. If it was moved, move it back.",
+                "a separate disk, mount it. If it was moved, move it back.",
                 "the store is lost",
             )
         elif self.is_missed:
             self._refuse(
-                f"{self.config.node.data_dir} has no store, but this node keeps a part of its "
-                "files there, and no other node has copies. If that folder is on a disk of its "
-                "own, mount that. If it was moved, move it back.",
+                f"{self.config.node.data_dir} has no store, but this node stores some of its "
+                "files there, and no other node has replicas. If that directory is on "
+                "a separate disk, mount it. If it was moved, move it back.",
                 "those files are lost",
             )
 
@@ -186,8 +186,8 @@ class _Opening:
             other = "another store of that node" if owner == label.node else f"node {label.node}"
             self._refuse(
                 f"{self.store} has a store of node {owner or 'without a name'}, but {self.chunks} "
-                f"belongs to {other}. Mount the right disks, or put the right folders back.",
-                "the right folder is lost",
+                f"belongs to {other}. Mount the right disks, or restore the right directories.",
+                "the right directory is lost",
             )
         if not owner and label is not None and (found.damage or label.commit > found.commit):
             owner = label.node
@@ -200,7 +200,7 @@ class _Opening:
         if (is_unmounted and store) or (is_missed and (self.chunks.exists() or self._is_alone())):
             self._refuse(
                 f"{self.chunks} is empty or missing, but the store keeps the contents of large "
-                "files there. If the chunks are on a disk of their own, mount that. If they were "
+                "files there. If the chunks are on a separate disk, mount it. If they were "
                 "moved, move them back.",
                 "the chunks are lost",
             )
@@ -216,8 +216,8 @@ class _Opening:
         consent = self.config.node.data_dir / CONSENT
         if not consent.exists():
             raise DynamoError(
-                f"{why} Nothing was changed. Only if {loss} for good, run `touch {consent}` and "
-                "start again. The node then deletes nothing, and gets what it lacks from other "
+                f"{why} Nothing was changed. Only if {loss} permanently, run `touch {consent}` and "
+                "start again. The node then deletes nothing, and recovers missing data from other "
                 "members, if there are any."
             )
 
@@ -230,15 +230,15 @@ class _Opening:
             if label is not None and label.commit > found.commit:
                 log.warn(
                     "{file} is older than the chunks beside it, as after a restore from a copy. "
-                    "Chunks that it does not know are kept. If a newer store exists, stop this "
-                    "node and put that one back.",
+                    "Unreferenced chunks are retained. If a newer store exists, stop this "
+                    "node and restore that store.",
                     file=data,
                 )
             elif label is not None:
                 self.is_same_state = label.run == found.fact(RUN).decode() != ""
             return
         if label is None and not self._has_chunks() and not (data.exists() and data.stat().st_size):
-            log.warn("{file} has nothing in it. This node begins with a new store.", file=data)
+            log.warn("{file} is empty. This node starts with a new store.", file=data)
             return  # Most likely the very first start was interrupted.
         log.error(
             "{file} is damaged: {why}. This node rebuilds it from what can be read, which may take "

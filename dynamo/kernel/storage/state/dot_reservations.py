@@ -167,8 +167,8 @@ class DotReserver:
             )
             noted.addErrback(
                 lambda f: log.error(
-                    "The counter of a reserved version was not stored. After its next start, this "
-                    "node takes a new name for its versions if necessary: {why}",
+                    "Could not persist a reserved vector clock counter. If necessary, this node "
+                    "starts a new actor epoch after its next restart: {why}",
                     why=f.value,
                 )
             )
@@ -198,7 +198,6 @@ class DotReserver:
 
     def _not_renewed(self, failure: Any) -> None:
         log.error(
-            "This node could not take a new name for its versions. It tries again when it needs "
-            "one: {why}",
+            "Could not start a new vector clock actor epoch; will retry when needed: {why}",
             why=failure.value,
         )

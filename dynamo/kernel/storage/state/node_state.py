@@ -120,7 +120,9 @@ class NodeState:
         try:
             known = read_fact(view, REMEMBERED_KEY)
         except Corrupt as error:
-            log.error("The stored list of members is corrupt. The seeds are asked: {e}", e=error)
+            log.error(
+                "The stored list of members is corrupt; using the seeds instead: {e}", e=error
+            )
         else:
             if known is not None:
                 self.remembered = REMEMBERED.decode(known)

@@ -93,7 +93,7 @@ class ProtocolStore:
             return read_fact(self.engine.view(), row) or b""
         except Corrupt as error:
             log.error(
-                "A stored fact about releases is corrupt. Other members are asked: {e}",
+                "The stored protocol versions are corrupt and will be relearned from peers: {e}",
                 e=error,
             )
             return b""

@@ -21,7 +21,7 @@ FORMATS = {
     4: "table `proposals`, and the rows of conditional writes",
     5: "logs in table `feeds`",
     6: "layouts whose members have sizes",
-    7: "table `fragments`, and versions that are coded",
+    7: "table `fragments`, and erasure-coded versions",
     8: "compressed chunks",
 }
 """The formats that this release can read, and what each added."""
