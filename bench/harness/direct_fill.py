@@ -66,7 +66,7 @@ def fill(store: Path, prefix: str, clients: int, each: int, size: int, now_ms: i
             record = Record().put(draft, actor=sample.actor, stamp=stamp, context={})
             many.append((row[:BASE_BYTES], name.encode(), record, False))
         now(records.merge_all(many))
-        while now(records.key_index.flush(records.committer)):
+        while now(records.key_index.flush(records.committer, records.merkle_index.copies_of)):
             pass
     # A node does this in the background, as soon as not everything fits into memory.
     packing = Packing(records)

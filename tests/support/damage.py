@@ -43,7 +43,9 @@ def fill_store(folder: Path, writes: int) -> dict[bytes, list[Record]]:
             )
             if now(stored).has_history():
                 history.setdefault(key, []).append(records.read(BUCKET.bucket_id, key))
-            while number == writes * 3 // 4 and now(records.key_index.flush(records.committer)):
+            while number == writes * 3 // 4 and now(
+                records.key_index.flush(records.committer, lambda _: 3)
+            ):
                 pass
     return history
 

@@ -36,13 +36,19 @@ class IndexMaintenance(Task):
     async def step(self) -> bool:
         records, merkle_index = self.records, self.records.merkle_index
         if self._flushing:
-            self._flushing = await records.key_index.flush(records.committer)
+            self._flushing = await records.key_index.flush(
+                records.committer, merkle_index.copies_of
+            )
             self._commits = records.committer.commits
             return self._flushing
         if not merkle_index.has_begun:
-            merkle_index.begin(records.key_index.pending)
-        if not merkle_index.is_complete:
-            return not await merkle_index.count(records.engine, records.preloader.run)
+            await merkle_index.begin(
+                records.engine, records.preloader.run, records.key_index.pending
+            )
+        if not merkle_index.is_stored:
+            if await merkle_index.count(records.engine, records.preloader.run):
+                await merkle_index.store(records.committer)
+            return not merkle_index.is_stored
         quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
         index = records.key_index
         self._flushing = len(index.pending) >= PENDING or (quiet and index.is_behind)

@@ -32,6 +32,7 @@ from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.table_checks import check_table
+from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.preloader import pages_read
 from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import TABLES
@@ -78,7 +79,7 @@ HINTS_MAX = 1000
 WRITE_DOWN_S = 30.0
 """Seconds after which the position of the pass is stored again."""
 
-HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES, BUCKETS, FRAGMENTS = range(8)
+HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES, BUCKETS, FRAGMENTS, TREES = range(9)
 """The parts of a pass, in order."""
 
 START = ScrubPosition()
@@ -208,6 +209,8 @@ class Scrubber(Task):
             return self._hints()
         if part in (RECORDS, HELD):
             return await self._rows(TABLES[part - RECORDS])
+        if part == TREES:
+            return await self._trees()
         if part == BODIES:
             return await self._bodies()
         if part in (BUCKETS, FRAGMENTS):
@@ -216,7 +219,7 @@ class Scrubber(Task):
 
     def _next_part(self) -> None:
         part = self._position.part + 1
-        self._position = ScrubPosition(part) if part <= FRAGMENTS else START
+        self._position = ScrubPosition(part) if part <= TREES else START
 
     # Rows.
 
@@ -296,6 +299,14 @@ class Scrubber(Task):
         else:
             self._position = ScrubPosition(self._position.part, b"", page.following)
         return max(page.size, LOOK_BYTES)
+
+    async def _trees(self) -> int:
+        page = await check_leaves(self.records, int.from_bytes(self._position.key))
+        if page.following:
+            self._position = ScrubPosition(TREES, b"", page.following.to_bytes(4))
+        else:
+            self._next_part()
+        return max(LOOK_BYTES, NAME_BYTES * len(page.entries))
 
     # Chunks.
 

@@ -31,7 +31,7 @@ def _check_tombstone_entry(row: bytes, data: bytes) -> None:
         raise Corrupt("An entry of the tombstone index names another key.")
 
 
-_SEALED = ("buckets", "fragments", "hints", "refs", "proposals", "feeds")
+_SEALED = ("buckets", "fragments", "hints", "refs", "proposals", "feeds", "trees")
 CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
     **{table: RowSeal(table).unseal for table in _SEALED},
     "meta": _check_fact,
@@ -62,6 +62,8 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Che
         if table == "fragments":
             for rebuilder in repair.rebuilders:
                 rebuilder.look_at(row[: row_keys.BASE_BYTES], row)
+        elif table == "trees":
+            records.merkle_index.reset()
         elif table == "buckets" and (
             state := records.buckets.states.get(row.decode(errors="replace"))
         ):

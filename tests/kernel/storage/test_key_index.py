@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint, update_leaf
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
+from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import key_index, row_keys
@@ -45,6 +46,18 @@ class Counted:
 
     def new_census(self) -> IndexMaintenance:
         return IndexMaintenance(self.records)
+
+    def rows(self, table: str) -> int:
+        """Return the number of rows in `places` or `changes`, without the guard."""
+        return self.disk.rows(table) - key_index.has_guards(self.disk.engine.view())
+
+    def scrub(self) -> bool:
+        """Return True if the scrub finds the stored trees intact."""
+        first = 0
+        while True:
+            _, is_intact, first = now(Deferred.fromCoroutine(check_leaves(self.records, first)))
+            if not (is_intact and first):
+                return bool(is_intact)
 
     def step(self) -> bool:
         return now(Deferred.fromCoroutine(self.census.step()))
@@ -150,6 +163,7 @@ def _small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the steps so small that writes fall between them."""
     monkeypatch.setattr("dynamo.kernel.storage.records.key_index.FLUSH_ROWS", 2)
     monkeypatch.setattr("dynamo.kernel.storage.records.merkle_index.COUNT_ROWS", 2)
+    monkeypatch.setattr("dynamo.kernel.repair.tree_checks.PAGE_ROWS", 2)
 
 
 @settings(max_examples=examples(300))
@@ -168,11 +182,12 @@ def test_the_index_and_the_trees_always_agree_with_the_records(steps: list[Any])
         else:
             counted.work(number, kind, key, target)
         counted.check()
+    assert counted.scrub()
     counted.settle()
     assert counted.merkle_index.is_complete
     assert counted.records.key_index.pending == {}
-    assert counted.disk.rows("changes") == 0
-    assert counted.disk.rows("places") == len(counted.expected())
+    assert counted.rows("changes") == 0
+    assert counted.rows("places") == len(counted.expected())
     counted.check()
 
 
@@ -182,12 +197,12 @@ def test_a_pending_change_is_deleted_only_after_its_flush() -> None:
     counted.settle()
     for number, key in enumerate(KEYS):
         counted.work(number, "put", key, "")
-    assert counted.disk.rows("changes") == len(KEYS)
+    assert counted.rows("changes") == len(KEYS)
     counted.begin_to_flush()
-    assert 0 < counted.disk.rows("places") < len(KEYS)
-    assert counted.disk.rows("changes") == len(KEYS)
+    assert 0 < counted.rows("places") < len(KEYS)
+    assert counted.rows("changes") == len(KEYS)
     counted.settle()
-    assert counted.disk.rows("changes") == 0
+    assert counted.rows("changes") == 0
     assert counted.records.key_index.pending == {}
 
 
@@ -202,7 +217,7 @@ def test_a_key_that_changes_during_a_flush_stays_pending() -> None:
     counted.check()
     while counted.census._flushing:
         counted.step()
-    assert counted.disk.rows("changes") == len(KEYS)
+    assert counted.rows("changes") == len(KEYS)
     crashed = Counted(counted)
     crashed.check()
 
@@ -245,7 +260,7 @@ def test_keys_are_counted_by_the_number_of_copies_that_their_bucket_has() -> Non
     """If a bucket gets another number, the trees are counted again. Until then no
     partition has a root."""
     wanted = {BUCKET_ID: 3, OTHER: 1}
-    counted = Counted(copies_of=lambda bucket_id: wanted[bucket_id])
+    counted = Counted(copies_of=lambda bucket_id: wanted.get(bucket_id, 3))
     counted.settle()
     counted.work(1, "put", b"k", "")
     counted.work(2, "merge all", b"", "")
@@ -369,7 +384,7 @@ def test_a_change_during_a_flush_leaves_no_row_behind() -> None:
     counted.step()
     counted.work(1, "put", b"k", "")
     counted.settle()
-    assert counted.disk.rows("changes") == 0
+    assert counted.rows("changes") == 0
     counted.check()
 
 
@@ -377,6 +392,68 @@ def test_the_index_is_brought_up_to_date_on_a_full_disk(tmp_path: Path) -> None:
     """Otherwise the notes of deletes would fill the room that is kept for these."""
     engine = LmdbEngine(tmp_path, reserve_bytes=1 << 60)
     committer, index = GroupCommitter(engine, run_here), KeyIndex(engine.view())
-    assert now(index.flush(committer))
-    assert not now(index.flush(committer))
+    assert now(index.flush(committer, lambda _: 3))
+    assert not now(index.flush(committer, lambda _: 3))
     engine.close()
+
+
+def half_flushed() -> Counted:
+    """Return a store with 20 flushed keys, in the middle of flushing newer versions of ten."""
+    counted = Counted()
+    for number in range(30):
+        counted.work(number, "put", b"%d" % (number % 20), "")
+        if number == 19:
+            counted.settle()
+    counted.begin_to_flush()
+    return counted
+
+
+def restart(before: Counted, *, rebuilds: bool) -> Counted:
+    counted = Counted(before)
+    counted.step()
+    assert counted.merkle_index.is_complete != rebuilds
+    counted.settle()
+    counted.check()
+    return counted
+
+
+def test_a_start_after_a_crash_loads_the_trees_in_one_step() -> None:
+    restart(half_flushed(), rebuilds=False)
+
+
+def test_the_trees_are_rebuilt_after_a_partial_flush_by_an_older_release() -> None:
+    def flush_without_trees(txn: Any) -> None:
+        logged = [e for _, data in txn.scan("changes", b"") for e in key_index.CHANGED.decode(data)]
+        pending = {key_index.index_row(e.bucket_id, e.key): e for e in logged}
+        assert min(pending) < b"\0\0\4"
+        for where in sorted(pending)[:6]:
+            key_index._write_row(txn, where, pending[where])
+
+    counted = half_flushed()
+    assert counted.disk.engine.commit([flush_without_trees]) == [None]
+    restart(restart(counted, rebuilds=True), rebuilds=False)
+
+
+def test_the_trees_are_rebuilt_if_the_replication_factor_changed_before_a_start() -> None:
+    counted = Counted(half_flushed(), lambda _: 2)
+    counted.settle()
+    assert {copies for copies, _ in counted.merkle_index.trees()} == {2}
+    restart(counted, rebuilds=True)
+
+
+@pytest.mark.parametrize("at", [0, 1, -1], ids=["bucket", "header", "leaves"])
+def test_corrupt_stored_trees_are_rebuilt(at: int) -> None:
+    counted = half_flushed()
+    table = counted.disk.engine.tables["trees"]
+    table.set(table.keys[at], table.values[table.keys[at]] + b"?")
+    restart(counted, rebuilds=True)
+
+
+@pytest.mark.parametrize(("name", "value"), [("trees", None), ("places", b"\1rottenfp")])
+def test_the_scrub_repairs_damage_that_no_checksum_shows(name: str, value: bytes | None) -> None:
+    counted = restart(half_flushed(), rebuilds=False)
+    table = counted.disk.engine.tables[name]
+    table.set(table.keys[-1], value)
+    assert not counted.scrub()
+    counted.settle()
+    assert restart(counted, rebuilds=False).scrub()

@@ -29,12 +29,14 @@ TABLES = (
     "proposals",
     "feeds",
     "fragments",
+    "trees",
 )
 """All tables:
 
 - `records`: the records of owned keys
 - `places`: the index of owned keys by position in the hash space
 - `changes`: keys whose entry in `places` is not written yet
+- `trees`: the leaves of the Merkle trees over `places`
 - `graves`: the index of records that can be purged
 - `held`: records held as fallback for other nodes
 - `hints`: which nodes still need which records of this node

@@ -16,7 +16,7 @@ the node crashes.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
@@ -32,7 +32,7 @@ from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records import row_keys, stored_trees
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import FORMAT, Codec
 from dynamo.log import make_logger
@@ -73,6 +73,33 @@ def index_row(bucket_id: bytes, key: bytes) -> bytes:
     return position(bucket_id, key) + row_keys.row(bucket_id, key)
 
 
+_GUARD = IndexEntry(bytes(row_keys.BASE_BYTES), b"guard 145583", None)
+"""The deletion of a dummy key. Its hash begins with 22 zero bits, so it is flushed first."""
+
+_GUARD_ROW = index_row(_GUARD.bucket_id, _GUARD.key)
+_FIRST_CHANGE = (1).to_bytes(8)
+_GUARDS = (
+    (CHANGES, bytes(8), CHANGED.encode([_GUARD])),
+    # The value names another key, so that a salvage drops the row instead of reporting a lost file.
+    (PLACES, _GUARD_ROW, FORMAT + bytes(8 + row_keys.BASE_BYTES)),
+)
+
+
+def put_guards(txn: Transaction) -> None:
+    """Write an index row for a dummy key, and log its deletion as change 0.
+
+    This release skips both rows. Releases before 0.5.0 do not maintain the stored trees, and apply
+    the deletion in their first transaction that changes `places`. So does every salvage.
+    """
+    for guard in _GUARDS:
+        txn.put(*guard)
+
+
+def has_guards(view: View) -> bool:
+    """Return False if `places` may have been changed without updating the stored trees."""
+    return all(view.get(table, row) == value for table, row, value in _GUARDS)
+
+
 def update_index(
     effects: CommitEffects, bucket_id: bytes, key: bytes, old: Record | None, new: Record
 ) -> None:
@@ -92,8 +119,31 @@ def update_index(
         effects.moved.append((where, IndexEntry(bucket_id, key, now), delta))
 
 
+def put_rows(
+    txn: Transaction, rows: Iterable[tuple[bytes, IndexEntry]], copies: Mapping[bytes, int]
+) -> None:
+    """Write entries to `places` and update the stored trees.
+
+    `copies` has replication factors by bucket id.
+    """
+    changes = []
+    for where, entry in rows:
+        changes.append((where, entry.bucket_id, stored_fingerprint(txn, where), entry.fingerprint))
+        _write_row(txn, where, entry)
+    stored_trees.apply_changes(txn, changes, copies)
+
+
 def put_row(txn: Transaction, where: bytes, entry: IndexEntry) -> None:
-    """Write an entry to `places`, or delete its row if the record was deleted."""
+    put_rows(txn, [(where, entry)], {})
+
+
+def stored_fingerprint(view: View, where: bytes) -> int | None:
+    """Return the fingerprint in a row of `places`, or None if the row does not exist."""
+    value = view.get(PLACES, where)
+    return None if value is None else int.from_bytes(value[_HEAD:_SHORT])
+
+
+def _write_row(txn: Transaction, where: bytes, entry: IndexEntry) -> None:
     if entry.fingerprint is None:
         txn.delete(PLACES, where)
         return
@@ -118,7 +168,8 @@ def walk_rows(
     """Yield the row key and entry of each row in [start, stop), in order. Skip corrupt rows."""
     for where, value in view.scan(PLACES, start, stop):
         try:
-            yield where, read_row(where, value)
+            if where != _GUARD_ROW:
+                yield where, read_row(where, value)
         except Corrupt as error:
             log.error(
                 "A key is missing from the Merkle trees because its row is corrupt: {why}",
@@ -143,7 +194,7 @@ class KeyIndex:
         sweeps."""
         self._deleted = 0
         """The last row of `changes` that a sweep has deleted."""
-        for number, data in view.scan(CHANGES, b""):
+        for number, data in view.scan(CHANGES, _FIRST_CHANGE):
             self._sequence = int.from_bytes(number, "big")
             for entry in CHANGED.decode(data):
                 self.pending[index_row(entry.bucket_id, entry.key)] = entry
@@ -179,11 +230,8 @@ class KeyIndex:
 
     def _present_fingerprint(self, where: bytes, view: View) -> int:
         """Return the present fingerprint of an entry, or 0 if there is none."""
-        said = self.pending.get(where)
-        if said is None:
-            value = view.get(PLACES, where)
-            said = None if value is None else read_row(where, value)
-        return 0 if said is None else said.fingerprint or 0
+        entry = self.pending.get(where)
+        return (stored_fingerprint(view, where) if entry is None else entry.fingerprint) or 0
 
     def entries(
         self,
@@ -214,7 +262,7 @@ class KeyIndex:
             if entry.fingerprint is not None:
                 yield where, entry
 
-    def flush(self, committer: GroupCommitter) -> Deferred[bool]:
+    def flush(self, committer: GroupCommitter, copies_of: Callable[[bytes], int]) -> Deferred[bool]:
         """Write the next part of `pending` to `places`. The Deferred fires with True if more is
         left to do.
 
@@ -228,14 +276,14 @@ class KeyIndex:
         some = [(where, self.pending[where]) for where in self._sweep[-FLUSH_ROWS:][::-1]]
         last = len(self._sweep) <= FLUSH_ROWS
         upto = self._swept
+        copies = {each: copies_of(each) for each in {entry.bucket_id for _, entry in some}}
 
         @frees_space
         def job(txn: Transaction) -> None:
-            for where, entry in some:
-                put_row(txn, where, entry)
+            put_rows(txn, some, copies)
             if last:
                 stop = (upto + 1).to_bytes(8, "big")
-                for number in [number for number, _ in txn.scan(CHANGES, b"", stop)]:
+                for number in [number for number, _ in txn.scan(CHANGES, _FIRST_CHANGE, stop)]:
                     txn.delete(CHANGES, number)
 
         def took(_: None) -> bool:

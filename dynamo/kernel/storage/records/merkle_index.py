@@ -1,12 +1,10 @@
-"""The Merkle trees of the keys this node owns, in memory, updated after every commit.
+"""The in-memory Merkle trees of the keys that this node owns, updated after every commit.
 
-There is a tree for each partition and each number of copies that buckets ask for. The owners of a
-key depend on both, and two nodes compare only keys that both of them own.
+There is one tree per partition and replication factor, because both determine a key's owners.
 
-The trees are built once after a start. `begin` adds the pending entries of the key index, and
-`count` then reads the other rows of table `places` in small steps. Until that is done, nobody may
-flush the `KeyIndex`. The table therefore stays the same, and each later change is added by `apply`
-alone. So no key is counted twice or left out.
+`begin` loads the stored trees (`stored_trees`) and adds the unflushed entries of the key index. If
+the stored trees are unusable, `count` rebuilds them from table `places`, and `store` saves them.
+The key index must not be flushed meanwhile, so that no key is counted twice or missed.
 """
 
 from __future__ import annotations
@@ -16,10 +14,14 @@ from collections.abc import Callable, Iterable, Mapping, Set
 
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.errors import Corrupt
 from dynamo.kernel.merkle import HASH_BYTES, TreeShape, update_leaf
-from dynamo.kernel.storage.disk.engine import Engine
-from dynamo.kernel.storage.records import key_index
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.records import key_index, stored_trees
 from dynamo.kernel.storage.records.key_index import IndexChange, IndexEntry
+from dynamo.kernel.storage.records.stored_trees import TreeId, TreeSums
 from dynamo.runtime.worker_threads import Run
 
 COUNT_ROWS = 500
@@ -56,6 +58,10 @@ class MerkleIndex:
         """The row of `places` where counting goes on, or None if all keys are counted."""
         self._pending: frozenset[bytes] = frozenset()
         """The rows of `places` that were out of date when counting began, and are not counted."""
+        self._rebuilt: TreeSums | None = None
+        """The sums over `places` alone, from the start of a rebuild until they are stored."""
+        self.is_stored = False
+        """True once the trees were loaded from disk or saved there."""
 
     @property
     def has_begun(self) -> bool:
@@ -112,29 +118,79 @@ class MerkleIndex:
         for bucket_id in bucket_ids:
             was = self._counted_as.get(bucket_id)
             if was is not None and was != self.copies_of(bucket_id):
-                self._trees.clear()
-                self._roots.clear()
-                self._counted_as.clear()
-                self._waiting.clear()
-                self._begun, self._cursor, self._build = False, b"", self._build + 1
+                self.reset()
                 return False
         return True
 
-    def begin(self, pending: Mapping[bytes, IndexEntry]) -> None:
-        """Start to build the trees with the pending entries of the key index."""
+    def reset(self) -> None:
+        """Discard the trees, so that they are loaded or rebuilt."""
+        self._trees.clear()
+        self._roots.clear()
+        self._counted_as.clear()
+        self._waiting.clear()
+        self._begun, self._cursor, self._build = False, b"", self._build + 1
+        self._rebuilt, self.is_stored = None, False
+
+    async def begin(self, engine: Engine, run: Run, pending: Mapping[bytes, IndexEntry]) -> None:
+        """Load the stored trees, or start a rebuild. `pending` is the live `KeyIndex.pending`."""
+        build, rows = self._build, sorted(pending)
+        stored = await run(lambda: self._read_stored(engine.view(), rows))
+        if build != self._build:
+            return
+        replaced = {}
+        if stored and all(self.copies_of(each) == n for each, n in stored[0].items()):
+            view = engine.view()
+            replaced = {where: key_index.stored_fingerprint(view, where) for where in pending}
+            self._counted_as, self._trees = stored
+            self._cursor, self.is_stored = None, True
+        else:
+            self._pending, self._rebuilt = frozenset(pending), TreeSums(self.shape)
         self._begun = True
-        self._pending = frozenset(pending)
         for where, entry in pending.items():
-            self._add(where, entry.bucket_id, entry.fingerprint or 0)
+            self._add(where, entry.bucket_id, (entry.fingerprint or 0) - (replaced.get(where) or 0))
+
+    def _read_stored(
+        self, view: View, pending: Iterable[bytes]
+    ) -> tuple[dict[bytes, int], dict[TreeId, array[int]]] | None:
+        """Return the buckets' replication factors and the stored trees, or None if unusable."""
+        try:
+            header = stored_trees.read_header(view)
+            if not (header and header[0] == self.shape.partitions and key_index.has_guards(view)):
+                return None
+            trees = {}
+            for tree_id, leaves in stored_trees.read_trees(view, range(header[0])):
+                tree = trees[tree_id] = self.shape.empty()
+                for leaf, total in leaves.items():
+                    tree[leaf] = total
+            for where in pending:
+                key_index.stored_fingerprint(view, where)  # Warms the page cache for `begin`.
+            return stored_trees.read_buckets(view), trees
+        except Corrupt:
+            return None
+
+    async def store(self, committer: GroupCommitter) -> None:
+        """Save the result of a completed rebuild, if any. Call this before flushing the index."""
+        sums, default_copies = self._rebuilt, self.copies_of(b"")
+        if sums is None:
+            return
+
+        @frees_space
+        def job(txn: Transaction) -> None:
+            stored_trees.replace_all(txn, sums, default_copies)
+            key_index.put_guards(txn)
+
+        await committer.submit(job)
+        if self._rebuilt is sums:
+            self._rebuilt, self.is_stored = None, True
 
     def count(self, engine: Engine, run: Run) -> Deferred[bool]:
         """Add the next rows of table `places`, which `run` reads in another thread.
 
         The Deferred fires with True if all are counted. Do not call this again before it has fired.
         """
-        start, build = self._cursor, self._build
-        if start is None:
-            return succeed(True)
+        start, build, sums = self._cursor, self._build, self._rebuilt
+        if start is None or sums is None:
+            return succeed(start is None)
 
         def read() -> Counted:
             found: list[tuple[bytes, IndexEntry]] = []
@@ -151,6 +207,8 @@ class MerkleIndex:
             for where, entry in found:
                 if where not in self._pending:
                     self._add(where, entry.bucket_id, entry.fingerprint or 0)
+                copies = self._counted_as.get(entry.bucket_id) or self.copies_of(entry.bucket_id)
+                sums.add((where, entry.bucket_id, None, entry.fingerprint), copies)
             if self._cursor is None:
                 self._pending = frozenset()
             return self._cursor is None

@@ -59,7 +59,7 @@ from dynamo.kernel.storage.row_codec import (
 )
 from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
 
-DERIVED = ("refs", tombstone_index.GRAVES, "feeds")
+DERIVED = ("refs", tombstone_index.GRAVES, "feeds", "trees")
 """The tables that are not copied. The readers of feeds look at all files of a new log."""
 
 BATCH_ROWS = 4000
