@@ -210,4 +210,4 @@ def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: frozenset[by
             "If-Match and If-None-Match."
         )
     if b"content-range" in fields:
-        raise BadRequest("bad_header", "A part of a file cannot be written (Content-Range).")
+        raise BadRequest("bad_header", "Partial writes (Content-Range) are not supported.")

@@ -26,7 +26,7 @@ T = TypeVar("T")
 _list_fields: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
 
 _PLAIN_CHOICES: dict[type, list[str]] = {
-    inspect.StrType: ["a text in double quotes"],
+    inspect.StrType: ["a string in double quotes"],
     inspect.IntType: ["a whole number"],
     inspect.FloatType: ["a number"],
     inspect.BoolType: ["true", "false"],
@@ -86,7 +86,7 @@ def _parse_object(data: bytes) -> dict[str, Any]:
         # Python's own parser finds the line of a mistake, but it takes more than JSON.
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
-        raise ValueError("has NaN, Infinity or half of a character; give another value") from None
+        raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
 
 
 def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
@@ -104,7 +104,7 @@ def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
                 if mistake := _find_in_fields(each, item.cls, f"{path}[{index}]"):
                     return mistake
     if isinstance(sent, str) and has_variable(sent):
-        return f"{path}: {_shown(sent)} has a variable that nothing has replaced; write its value."
+        return f"{path}: {_shown(sent)} has an unexpanded variable; write its value."
     return f"{path or 'The body'} cannot be {_shown(sent)}. Give {_describe(kind)}."
 
 
@@ -114,7 +114,7 @@ def _find_in_fields(sent: dict[str, Any], struct: type[Any], path: str) -> str:
     for name, value in sent.items():
         if name not in fields:
             close = difflib.get_close_matches(name.lower(), fields, 1)
-            advice = f"Did you mean {close[0]}?" if close else f"These exist: {', '.join(fields)}."
+            advice = f"Did you mean {close[0]}?" if close else f"Valid fields: {', '.join(fields)}."
             return f"There is no field {_shown(join_path(path, name))}. {advice}"
         try:
             msgspec.convert(value, fields[name].type)
@@ -153,7 +153,7 @@ def _choices(kind: inspect.Type) -> list[str]:
         case inspect.IntType(ge=int(), le=int()):
             return [f"a whole number from {kind.ge} to {kind.le}"]
         case inspect.IntType(ge=int()):
-            return [f"a whole number from {kind.ge} on"]
+            return [f"a whole number of at least {kind.ge}"]
         case inspect.StrType(max_length=int()):
-            return [f"a text of at most {kind.max_length} characters"]
+            return [f"a string of at most {kind.max_length} characters"]
     return _PLAIN_CHOICES.get(type(kind), ["another value"])

@@ -52,22 +52,24 @@ Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
 ANY_CONTENT = {UNTYPED: Binary, "*/*": Any}
 """The content of a file, for the description of a route."""
 
-COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that did the request.")}
+COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that coordinated the request.")}
 NODES: Named = {
     **COORDINATOR,
-    "X-Dynamo-Replicas": about(str, "The nodes that had answered by then, with commas."),
+    "X-Dynamo-Replicas": about(str, "The replicas that responded, separated by commas."),
 }
 FOUND: Named = {
     **NODES,
-    "X-Dynamo-Context": about(str, "Send this with a write, to replace just what you have read."),
+    "X-Dynamo-Context": about(
+        str, "The causal context. Send it with a write to replace only what you have read."
+    ),
 }
 READ_HEADERS: Named = {
-    "Range": about(str, "One range of bytes, such as `bytes=0-1023`. Any other is ignored."),
+    "Range": about(str, "A single byte range, such as `bytes=0-1023`. Other forms are ignored."),
     "If-Range": about(str, "Send the whole file unless it has this ETag."),
     **UNLESS_KNOWN,
-    "If-Match": about(str, "Answer with 412 unless the ETag is one of these."),
-    "If-Modified-Since": about(str, "Answer with 304 unless the file is newer than this date."),
-    "If-Unmodified-Since": about(str, "Answer with 412 if the file is newer than this date."),
+    "If-Match": about(str, "Return 412 unless the ETag is one of these."),
+    "If-Modified-Since": about(str, "Return 304 unless the file is newer than this date."),
+    "If-Unmodified-Since": about(str, "Return 412 if the file is newer than this date."),
 }
 READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
 
@@ -79,7 +81,7 @@ def describe_content(more: Named) -> dict[int, Returned]:
     whole = "The file, with the Content-Type and the other headers that were stored with it."
     return {
         200: Returned(ANY_CONTENT, whole, headers),
-        206: Returned(ANY_CONTENT, "The range of the file.", headers | covered),
+        206: Returned(ANY_CONTENT, "The requested byte range.", headers | covered),
         304: Returned(None, UNCHANGED.text, headers),
     }
 
@@ -92,8 +94,8 @@ class ObjectReplaced(MissingChunks):
 
     def __str__(self) -> str:
         return (
-            "No node that answers has an intact copy of a part of this file. "
-            "`dynamo status` names the nodes that are away, and damage that cannot be repaired."
+            "No reachable node has an intact replica of a part of this file. `dynamo status` "
+            "lists nodes that are down, and corruption that cannot be repaired."
         )
 
 
@@ -218,7 +220,7 @@ async def stream_body(
         if close is not None and not dropped:
             await close()
     if left:
-        raise QuorumNotMet("read", 0, 1, "the bytes found are not as many as were announced")
+        raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
 
 
 def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
@@ -235,9 +237,7 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
         if_modified_since=request.header(b"if-modified-since"),
     )
     if outcome == "failed":
-        raise PreconditionFailed(
-            "The file is not the version that the request's precondition names."
-        )
+        raise PreconditionFailed("The file does not match the request's precondition.")
     return outcome == "not_modified"
 
 

@@ -41,8 +41,8 @@ BucketName = Annotated[
 FileName = Annotated[
     str,
     Meta(
-        description="The name of a file: at most 1024 bytes. It may have slashes. In a path, most "
-        "clients take the names `.` and `..` for folders, so use the forms for these.",
+        description="The name of a file: at most 1024 bytes, slashes allowed. Most clients "
+        "normalize `.` and `..` in URL paths, so use the form API for such names.",
         max_length=KEY_BYTES_MAX,
         min_length=1,
         pattern=r"^[^\x00]+$",
@@ -54,34 +54,38 @@ Moment = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
 
 NO_PARAMETERS: Named = {}
 READ_OPTIONS: Named = {
-    "n": about(Copies, "The copies of the file. Each option defaults to that of the bucket."),
-    "r": about(Copies | Literal["quorum"], "The copies that must answer. `quorum` is a majority."),
-    "quorum": about(
-        Literal["sloppy", "strict"], "`strict` counts only owners, and no nodes in their place."
+    "n": about(Copies, "The replication factor. Each option defaults to the bucket's setting."),
+    "r": about(
+        Copies | Literal["quorum"],
+        "The read quorum: replicas that must respond. `quorum` is a majority.",
     ),
-    "timeout": about(float, "Seconds to wait for the copies.", gt=0, le=TIMEOUT_SECONDS_MAX),
+    "quorum": about(
+        Literal["sloppy", "strict"],
+        "`strict` counts only the key's owners; `sloppy` also counts fallback nodes.",
+    ),
+    "timeout": about(float, "Seconds to wait for the replicas.", gt=0, le=TIMEOUT_SECONDS_MAX),
 }
 WRITE_OPTIONS: Named = {
     **READ_OPTIONS,
-    "w": about(Copies | Literal["quorum"], "The copies that must be on disk before the answer."),
+    "w": about(
+        Copies | Literal["quorum"], "The write quorum: replicas that must have the write on disk."
+    ),
 }
-PREFIX: Named = {"prefix": about(str, "Only names that begin with this.")}
+PREFIX: Named = {"prefix": about(str, "List only names with this prefix.")}
 PAGE_LIMIT: Named = {
-    "limit": about(
-        int, "The most entries in the page. Above 1000 it counts as 1000.", ge=1, lt=10**9
-    )
+    "limit": about(int, "Maximum number of entries per page, capped at 1000.", ge=1, lt=10**9)
 }
 
 RETRY: Named = {
     "Idempotency-Key": about(
         str,
-        "Any text that is the same in all tries of one request. A retry then has no second effect.",
+        "A unique string, reused for each retry of a request, so that it takes effect only once.",
         min_length=1,
         max_length=RETRY_KEY_CHARS_MAX,
     )
 }
-UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Answer with 304 if the ETag is one of these.")}
-VERSION_TAG: Named = {"ETag": about(str, "A text in quotes that changes with the content.")}
+UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Return 304 if the ETag is one of these.")}
+VERSION_TAG: Named = {"ETag": about(str, "A quoted string that changes with the content.")}
 UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
 
 _DEFAULTS = RequestOptions()
@@ -123,7 +127,7 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
             raise _bad(f"The parameter {name!r} is given twice.")
         if "\0" in value:
             # With it, a prefix would list what the store keeps beside the files.
-            raise _bad(f"The parameter {name!r} has a NUL character, which no name has.")
+            raise _bad(f"The parameter {name!r} must not contain a NUL character.")
         given[name] = value
     return given
 

@@ -19,7 +19,7 @@ _DIGITS_MAX = 18
 
 
 class RangeNotSatisfiable(CallersFault):
-    """A range that contains no byte of the file, which has `size` bytes."""
+    """The requested range is outside the file."""
 
     code = "unsatisfiable_range"
     http_status = 416

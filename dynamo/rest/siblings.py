@@ -43,24 +43,24 @@ _BUFFER_BYTES = 64 * 1024
 
 
 class SiblingJson(msgspec.Struct):
-    """A concurrent version of a file."""
+    """A sibling: one of several concurrently written values of a file."""
 
     id: str
-    """Get its content under /v1 with `?version=`."""
+    """The sibling's ID. Pass it as `?version=` under /v1 to get the content."""
 
     node: str
     modified: Moment
     size: int
     etag: str
     clock: dict[str, int]
-    """The node that has named the version, and its counter."""
+    """The sibling's dot: the node that recorded the write, and that node's counter."""
 
 
 class LinkedSibling(SiblingJson):
     """A sibling with its URL."""
 
     url: str
-    """The path of its content. It returns 404 once a write has replaced this sibling."""
+    """The download path. It returns 404 once a write has replaced this sibling."""
 
 
 def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:

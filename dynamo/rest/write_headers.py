@@ -89,14 +89,14 @@ NOTHING: frozenset[bytes] = frozenset()
 
 CONTEXT_HEADERS: Named = {
     "X-Dynamo-Context": about(
-        str, "The context of a read. The write replaces only the versions that the read has seen."
+        str, "The causal context of a read. The write replaces only the siblings that it covers."
     ),
     "If-Match": about(str, "Only if the file has one of these ETags in quotes. `*`: if it exists."),
     "If-None-Match": about(str, "Only if the file has none of these ETags. `*`: if it is missing."),
 }
 """`CONTEXT`, for the description of a route."""
 FILE_HEADERS: Named = {
-    **{name.decode(): about(str, "Stored, and sent with the file.") for name in STORED.values()},
+    **{name.decode(): about(str, "Stored, and returned by a GET.") for name in STORED.values()},
     "Content-MD5": about(str, "The MD5 that the body must have, in base64."),
     "X-Dynamo-SHA256": about(
         str, "The SHA-256 that the body must have, in hex.", pattern="^[0-9a-fA-F]{64}$"
@@ -229,7 +229,7 @@ def read_meta(
         if name.startswith(prefix):
             if _NOT_IN_NAMES.search(name):  # Forms and links can have what headers cannot.
                 raise BadRequest(
-                    "bad_header", "A name of metadata has a colon or a control character."
+                    "bad_header", "A metadata name contains a colon or a control character."
                 )
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
             own_bytes += len(name) - len(prefix) + len(value)

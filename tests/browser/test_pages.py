@@ -17,7 +17,7 @@ PAGES = {
     "where/photos/harbour.jpg": "3.4 MB",
     "files/photos/": "harbour.jpg",
     "keys/DK1": "reads photos, writes photos/2026/, makes buckets",
-    "api/put_bucket": "Of concurrent versions, keep all or only the newest.",
+    "api/put_bucket": "Conflict resolution: keep concurrent writes as",
     "login": "An access key opens files",
 }
 VISITORS = {"keys/DK1": "admin", "api/put_bucket": "nobody", "login": "nobody"}

@@ -56,7 +56,7 @@ def test_audit_reads_all_pages_and_says_what_is_missing(store: ScriptedNode) -> 
         r"today 07:59:19 app (DKABCDEF…) DeleteObject: refused photos/\x1b[31m 192.0.2.7 n1",
     ]
     assert result.stderr.splitlines() == [
-        "3 entries in between could not be recorded, as happens in a flood of refusals.",
+        "3 entries in this period could not be recorded, for example due to rate limiting.",
         "The log of n2 was full, and lacks deletes from before today 07:59.",
         "The entries of n3 are missing (n3: is away).",
     ]

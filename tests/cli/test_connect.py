@@ -59,7 +59,7 @@ def test_connect_asks_for_the_bucket_if_the_settings_name_one(
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", "DK1.secret")
     asked = ("connect", "restic", "--s3", "http://127.0.0.1:9001")
-    assert "in the place of BUCKET" in run_command(*asked, url=store.url).stderr
+    assert "Replace BUCKET" in run_command(*asked, url=store.url).stderr
 
 
 def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
@@ -76,7 +76,7 @@ def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
 def test_connect_does_not_deny_what_it_may_not_see(
     store: ScriptedNode, client: str, says: str
 ) -> None:
-    refusal = problem(403, "no_credentials", "Without the admin token nobody may do this.")
+    refusal = problem(403, "no_credentials", "You need the admin token to do this.")
     store.prepare("GET /v1/cluster", refusal)
     store.prepare("GET /v1/access", Reply(200, {"client": client, "s3": None}))
     result = run_command("connect", "aws", url=store.url)

@@ -35,13 +35,13 @@ def state(step: int, **more: Any) -> Reply:
 def test_a_rotation_of_the_secret_says_what_it_waits_for_and_what_is_left(
     store: ScriptedNode,
 ) -> None:
-    waiting = state(2, waits_for={"n3": "It does not answer."})
+    waiting = state(2, waits_for={"n3": "It does not respond."})
     store.prepare("POST /v1/secret/rotate", waiting)
     store.prepare("GET /v1/secret", waiting, waiting, state(3, configured=["n1"]))
     stuck = run_command("secret", "rotate", "--timeout", "0", url=store.url)
-    assert (stuck.exit_code, "It waits for n3." in stuck.stderr) == (1, True)
+    assert (stuck.exit_code, "Waiting for n3." in stuck.stderr) == (1, True)
     ended = run_command("secret", "rotate", url=store.url)
-    assert (ended.exit_code, "into the settings of n1" in ended.stderr) == (0, True)
+    assert (ended.exit_code, "update the configuration of n1" in ended.stderr) == (0, True)
 
 
 def test_a_new_token_is_stored_also_if_the_first_answer_is_lost(store: ScriptedNode) -> None:
@@ -62,7 +62,7 @@ def test_a_rotation_warns_with_yes_and_json(store: ScriptedNode) -> None:
     words = ("secret", "rotate", "--without", "n3", "--yes", "--json")
     result = run_command(*words, url=store.url)
     assert (result.exit_code, json.loads(result.stdout)["step"]) == (0, 3)
-    assert "beside the encrypted files" in result.stderr
+    assert "next to the encrypted files" in result.stderr
     assert "keep the old secret" in result.stderr
     older = run_command(*words, url=store.url)
     assert (older.exit_code, "n3 may have the new secret" in older.stderr) == (1, True)

@@ -54,7 +54,7 @@ def test_a_second_key_of_a_name_is_made_with_a_warning(store: ScriptedNode) -> N
     store.prepare("POST /v1/keys", Reply(201, MADE))
     result = run_command("key", "make", "backup", url=store.url)
     assert (result.exit_code, len(result.stdout.splitlines())) == (0, 1)
-    assert "The name backup is also that of DK1" in result.stderr
+    assert "The name backup is also used by DK1" in result.stderr
 
 
 def test_a_rotation_takes_a_secret_from_the_input_and_renews_the_login(store: ScriptedNode) -> None:
@@ -79,7 +79,7 @@ def test_a_key_without_rights_is_no_surprise(store: ScriptedNode) -> None:
     assert run_command("key", "make", "backup", url=store.url).stderr.endswith(advice)
     store.prepare("POST /v1/keys", Reply(201, MADE))
     able = run_command("key", "make", "backup", "--create-buckets", url=store.url)
-    assert "no rights" not in able.stderr
+    assert "no permissions" not in able.stderr
 
 
 def test_a_key_does_not_seem_to_protect_an_open_cluster(
@@ -99,8 +99,9 @@ def test_a_key_is_found_by_its_name_and_revoked(store: ScriptedNode) -> None:
     store.prepare("DELETE /v1/keys/DK1", Reply(200, told))
     result = run_command("key", "revoke", "backup", "--yes", url=store.url)
     assert result.stderr == (
-        "Warning: Revoke the key backup (DK1)? Its clients are then refused. Confirmed by --yes.\n"
-        "n1 and n2 refuse it from now on. n3 cannot be reached, and will learn it later.\n"
+        "Warning: Revoke the key backup (DK1)? Its clients will lose access. Confirmed by --yes.\n"
+        "n1 and n2 reject the key from now on. "
+        "n3 cannot be reached, and will apply the revocation later.\n"
     )
     twice = run_command("key", "rm", "web", "--yes", url=store.url)
     assert "Several keys have the name web: DK2 and DK3." in twice.stderr
@@ -115,7 +116,7 @@ def test_keys_are_listed_with_their_rights(store: ScriptedNode) -> None:
     keys = [key("web", "DK2", rights=rights, create_buckets=True), key("old", "DK3")]
     store.prepare("GET /v1/keys", Reply(200, {"keys": keys}))
     lines = run_command("key", "list", url=store.url).stdout.splitlines()
-    assert lines[1].split("  ")[-1] == "owner photos/, write logs/web/, make buckets"
+    assert lines[1].split("  ")[-1] == "owner photos/, write logs/web/, create buckets"
     assert lines[2].split() == ["old", "DK3", "never", "none"]
 
 
@@ -124,7 +125,10 @@ def test_a_link_is_printed_alone_on_stdout(store: ScriptedNode) -> None:
     store.prepare("POST /v1/links", Reply(200, told))
     store.fill({"cat.jpg": b""})
     result = run_command("link", "photos/cat.jpg", "--for", "1h", url=store.url)
-    assert (result.stdout, result.stderr) == ("http://n/x?sig\n", "It works until today 09:00.\n")
+    assert (result.stdout, result.stderr) == (
+        "http://n/x?sig\n",
+        "The URL is valid until today 09:00.\n",
+    )
     wanted = {"bucket": "photos", "key": "cat.jpg", "method": "GET", "seconds": 3600}
     assert bodies(store, "POST", "/v1/links") == [("/v1/links", wanted)]
     assert run_command("link", "photos/cat.jpg", "--for", "ever", url=store.url).exit_code == 2
@@ -138,8 +142,8 @@ def test_a_link_to_a_file_that_does_not_exist_has_a_warning(
     store.prepare("POST /v1/links", Reply(200, told))
     result = run_command("link", place, url=store.url)
     assert (result.stdout, result.exit_code) == ("http://n/x?sig\n", 0)
-    assert f"there is no {place} yet" in result.stderr
-    assert "there is no" not in run_command("link", place, "--upload", url=store.url).stderr
+    assert f"{place} does not exist yet" in result.stderr
+    assert "does not exist" not in run_command("link", place, "--upload", url=store.url).stderr
 
 
 def test_each_request_carries_the_credential_that_fits(
@@ -168,13 +172,11 @@ def test_a_request_that_the_key_may_not_make_is_tried_with_the_token(
 
 
 def test_whoever_has_not_logged_in_is_told_how(store: ScriptedNode) -> None:
-    refusal = problem(403, "no_credentials", "Without the admin token nobody may do this.")
+    refusal = problem(403, "no_credentials", "You need the admin token to do this.")
     store.prepare("GET /v1/keys", refusal)
     result = run_command("key", "ls", url=store.url)
     assert result.exit_code == 4
-    assert (
-        result.stderr == "Without the admin token nobody may do this. Log in with `dynamo login`.\n"
-    )
+    assert result.stderr == "You need the admin token to do this. Log in with `dynamo login`.\n"
 
 
 def test_a_login_is_checked_stored_for_this_user_alone_and_used(

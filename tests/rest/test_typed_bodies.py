@@ -38,7 +38,7 @@ def test_each_quantity_may_be_in_quotes_and_have_a_unit() -> None:
         (b'{"max_bytes": 10GB}', "has a number with a unit in line 1"),
         (b'{"max_bytes": 1,000}', "has a comma in a number"),
         (b'{"n": 03}', "begins with 0"),
-        (b'{"public": "${OPEN}"}', 'public: "${OPEN}" has a variable that nothing has replaced'),
+        (b'{"public": "${OPEN}"}', 'public: "${OPEN}" has an unexpanded variable'),
         (b"```json\n{}\n```", "copied from"),
     ],
 )

@@ -22,17 +22,17 @@ NODES_MAX = 16
 
 
 class _Access(msgspec.Struct):
-    """The client and the cluster. A client without a credential is told no names."""
+    """The client's identity and the cluster's addresses. Anonymous clients get no addresses."""
 
     access: Literal["keys", "open"]
     """`keys` if clients need an access key."""
 
     client: Literal["everybody", "nobody", "key", "admin", "metrics"]
-    """`everybody` if no client needs a key, `nobody` if this one has sent none."""
+    """The kind of client: `everybody` if access is open, `nobody` if no credential was sent."""
 
     key: KeyJson | None
     s3: str | None
-    """The address of this node for S3."""
+    """This node's S3 endpoint."""
 
     cluster: str | None
     nodes: list[str]
@@ -58,7 +58,7 @@ class AccessApi:
     def get_access(self, request: Request) -> Answer:
         """Check a credential, and get the addresses of other nodes.
 
-        Everybody may ask. A wrong or revoked credential is refused as everywhere else.
+        Anonymous requests are allowed. An invalid or revoked credential is rejected.
         """
         read_query(request, NO_PARAMETERS)
         client = access_of(request)

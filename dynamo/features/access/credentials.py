@@ -67,10 +67,10 @@ class WrongSignature(AccessDenied):
                 f"the Host header, which arrived as {host!r}. It must be what the client sent, "
                 "with the port (in nginx: proxy_set_header Host $http_host)"
             )
-        cause = "The secret of the key is wrong" + (", the link was changed" * signature.is_link)
+        cause = "The secret of the key is wrong" + (", the URL was changed" * signature.is_link)
         super().__init__(
             "wrong_signature",
-            f"The signature does not fit the request. {cause}, or a proxy has changed {changed}.",
+            f"The signature does not match the request. {cause}, or a proxy has changed {changed}.",
         )
         texts = signature.describe(line).items()
         self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
@@ -113,8 +113,8 @@ class Credentials:
         if self.requires_tls and not (self.trusts_network or request.is_private()):
             raise AccessDenied(
                 "not_private",
-                "This node only talks over TLS. Use https:// instead of http://. In a network that "
-                "you trust, start it with DYNAMO_TLS_REQUIRED=false.",
+                "This node requires TLS. Use https:// instead of http://. On a trusted network, "
+                "you can start it with DYNAMO_TLS_REQUIRED=false.",
             )
         head = request.head
         place = b"/" + host_bucket.encode() if host_bucket else b""
@@ -139,8 +139,8 @@ class Credentials:
             return self._by_password(given.strip())
         raise AccessDenied(
             "bad_credentials",
-            "This node does not know this kind of Authorization header. Send a signature (AWS "
-            "version 4), a Bearer token, or Basic with a user name and a password.",
+            "Unsupported Authorization scheme. Use AWS Signature Version 4, a Bearer token, or "
+            "Basic authentication.",
         )
 
     def require_kept(self, client: Principal, request: Request) -> None:
@@ -165,7 +165,7 @@ class Credentials:
                 return Principal("key", key_id, secret=secret)
         raise AccessDenied(
             "wrong_signature",
-            "The signature does not fit the policy of the form. Check the secret of the key.",
+            "The signature does not match the POST policy. Check the key's secret.",
         )
 
     def frame_signer(self, client: Principal) -> FrameSigner | None:

@@ -408,7 +408,7 @@ class LimitedAccess(RequestAccess):
             self.require("configure", bucket)
         else:
             action = "FindNameTaken" if known.is_there else "CreateBucket"
-            _require(self._can(action, known), self._client, "make buckets")
+            _require(self._can(action, known), self._client, "create buckets")
 
     def owner_of_new_bucket(self) -> str:
         is_owner = not self.has_policy or owns_new_buckets(self._gate.table, self.key_id)
@@ -448,8 +448,8 @@ def _taken(key_id: str) -> AccessDenied:
     """Return the error for a guest who would replace or delete the file of somebody else."""
     return AccessDenied(
         "access_denied" if key_id else "no_credentials",
-        "This file belongs to somebody else. The bucket's ACL only allows to store new files, and "
-        "to change one's own. Choose another name.",
+        "This file belongs to another user. The bucket's ACL only lets you create files and "
+        "change your own. Choose another name.",
     )
 
 
@@ -458,7 +458,7 @@ def _require(allowed: bool, client: Principal, what: str, credential: str = AN_A
     if allowed:
         return
     if client is NOBODY:
-        raise AccessDenied("no_credentials", f"Without {credential} nobody may {what}.")
+        raise AccessDenied("no_credentials", f"You need {credential} to {what}.")
     name = f"The access key {client.key_id!r}" if client.key_id else f"The {client.kind} token"
     more = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
     raise AccessDenied("access_denied", f"{name} may not {what}.{more}")

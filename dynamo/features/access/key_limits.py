@@ -16,10 +16,10 @@ def admit(request: Request, key_id: str, share: float) -> None:
     connections, memory = request.site.connections, request.site.budget
     connections.assign(request.channel, key_id)
     if not connections.make_room_for(key_id, int(connections.limit * share)):
-        raise Overloaded("part of the connections for one access key")
+        raise Overloaded("connection limit per access key")
     most = memory.limit * share
     if memory.used <= most:
         return  # One key cannot have more than all together.
     held = connections.of_key(key_id)
     if sum(channel.counted + LARGE_READ * channel.is_busy for channel in held) > most:
-        raise Overloaded("part of the memory for one access key")
+        raise Overloaded("memory budget per access key")

@@ -68,8 +68,8 @@ class KeyExists(CallersFault):
 
     def __init__(self, key_id: str) -> None:
         super().__init__(
-            f"The access key {key_id!r} exists, with another secret. `dynamo key rotate` changes "
-            "a secret."
+            f"The access key {key_id!r} already exists with another secret. Use `dynamo key "
+            "rotate` to change the secret."
         )
 
 
@@ -78,7 +78,7 @@ class FormerToken(CallersFault):
     http_status = 409
 
     def __init__(self) -> None:
-        super().__init__("This admin token was replaced once, and never counts again.")
+        super().__init__("This admin token was replaced earlier and cannot be reused.")
 
 
 @attrs.frozen
@@ -162,7 +162,7 @@ class AccessKeys:
         """
         made = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
-            self.require_upgrade("An overlap of two secrets")
+            self.require_upgrade("Key rotation with an overlap")
         sealed = await self.sealing.seal(made.id, made.secret)
 
         def edit(key: StoredKey) -> StoredKey:
@@ -289,14 +289,14 @@ class AccessKeys:
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
         if len(right.entry_name.encode()) > NAME_BYTES_MAX:
-            raise BadRequest("bad_parameter", "The prefix is too long for a key with this long id.")
+            raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
         if right.bucket_id == ALL_BUCKETS:
-            self.require_upgrade("A right in all buckets")
+            self.require_upgrade("A grant for all buckets")
         is_new = not self.buckets.table.get(right.entry_name).is_there
         if is_new and self.table.count_rights(right.bucket_id, right.key_id) >= RIGHTS_MAX:
             raise BadRequest(
                 "too_many_rights",
-                f"This key has {RIGHTS_MAX} rights in the bucket already. Take one away first.",
+                f"This key already has {RIGHTS_MAX} grants in the bucket. Remove one first.",
             )
         content = BucketProperties(entry=b"")
         await self.buckets.make(

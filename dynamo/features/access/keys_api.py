@@ -40,35 +40,37 @@ PREFIX_BYTES_MAX = 400
 OVERLAP_S_MAX = 366 * 86400
 
 _LINK_SECONDS = msgspec.Meta(
-    ge=1, le=LINK_S_MAX, description=f"1 to {LINK_S_MAX}, because a link works at most 7 days"
+    ge=1,
+    le=LINK_S_MAX,
+    description=f"1 to {LINK_S_MAX}, because a presigned URL lasts at most 7 days",
 )
 
 
 KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
 _CHOICE_OF_RIGHTS: Named = {
-    "right": about(RightName, "Take away only this right."),
-    "prefix": about(str, "Take away only the rights for this prefix."),
+    "right": about(RightName, "Remove only this permission."),
+    "prefix": about(str, "Remove only the grants for this prefix."),
 }
 
 
 class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     name: Annotated[str, msgspec.Meta(max_length=255)] = ""
-    """A name for people."""
+    """A display name."""
 
     expires: str | None = None
-    """The time from which the key is refused: as in RFC 3339, or counted from now, as `90d`."""
+    """Expiry time, as an RFC 3339 timestamp or a duration from now, such as `90d`."""
 
     create_buckets: bool = False
     """True if the key may create buckets, which it then owns."""
 
     email: Annotated[str, msgspec.Meta(max_length=255)] = ""
-    """An address by which ACLs of S3 can name the key."""
+    """Email address that identifies the key in S3 ACLs."""
 
     id: str | None = None
-    """By default a random one. If a key has this id and this secret, it stays as it is."""
+    """The key ID, random by default. An existing key with the same ID and secret is unchanged."""
 
     secret: str | None = None
-    """By default a random one."""
+    """The secret, random by default."""
 
 
 class _KeyRotation(msgspec.Struct, forbid_unknown_fields=True):
@@ -76,27 +78,27 @@ class _KeyRotation(msgspec.Struct, forbid_unknown_fields=True):
     """The new secret, by default a random one."""
 
     overlap: Annotated[int, msgspec.Meta(ge=0, le=OVERLAP_S_MAX), SECONDS] = 0
-    """Seconds for which the present secret is still accepted."""
+    """Seconds for which the old secret remains valid."""
 
 
 class _NewToken(msgspec.Struct, forbid_unknown_fields=True):
     token: Annotated[
         str, msgspec.Meta(min_length=TOKEN_CHARS_MIN, max_length=255, pattern="^[!-~]+$")
     ]
-    """A long random text. The client chooses it, so it is not lost together with an answer."""
+    """A long random string. The client generates it, so a lost response cannot lose the token."""
 
 
 class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
     prefix: str | None = None
-    """Only for the files whose names begin with this."""
+    """Restricts the grant to files with this prefix."""
 
 
 class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
     bucket: str
     key: str
     version: str | None = None
-    """The id of a sibling. None for the file as it is when the link is used."""
+    """The ID of a sibling, or None for the file's content at the time the URL is used."""
 
     method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
     seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
@@ -109,7 +111,7 @@ class _RightOfKey(msgspec.Struct):
 
 
 class _RightInAll(msgspec.Struct):
-    """A right in all buckets, also in those that are made later."""
+    """A grant for all current and future buckets."""
 
     right: RightName
     prefix: str | None
@@ -129,7 +131,7 @@ class _KeyPolicy(msgspec.Struct):
 
 
 class KeyJson(msgspec.Struct):
-    """An access key with its rights."""
+    """An access key with its permissions."""
 
     id: str
     name: str
@@ -148,28 +150,28 @@ class _MadeKey(KeyJson):
     """An access key with its new secret."""
 
     secret: str
-    """No other answer has it."""
+    """The secret. It is returned only in this response."""
 
 
 class _Keys(msgspec.Struct):
-    """All access keys, by name."""
+    """All access keys, sorted by name."""
 
     keys: list[KeyJson]
 
 
 class _RevokedKey(msgspec.Struct):
-    """The key is revoked for good."""
+    """The key was permanently revoked."""
 
     id: str
     known_to: tuple[str, ...]
-    """The members that refuse the key now."""
+    """The members that already reject the key."""
 
     unknown_to: tuple[str, ...]
-    """Members that are away. They learn of it before they serve a client with a key again."""
+    """Members that are down. They apply the revocation before they authenticate clients again."""
 
 
 class _RightInBucket(msgspec.Struct):
-    """The right of an access key in a bucket."""
+    """A permission granted to an access key in a bucket."""
 
     key: str
     right: RightName
@@ -183,16 +185,16 @@ class _Rights(msgspec.Struct):
     rights: list[_RightInBucket]
 
     in_all_buckets: list[_RightInBucket]
-    """The rights that cover all buckets. Only the admin changes them."""
+    """Grants that apply to all buckets. Only the admin can change them."""
 
 
 class _Link(msgspec.Struct):
-    """A URL with which anybody can read or write one file."""
+    """A presigned URL for reading or writing one file."""
 
     url: str
     method: str
     until: Moment | None
-    """None if the node asks for no keys, so that the link has no end."""
+    """The expiry time. None if access is open, in which case the URL does not expire."""
 
 
 class KeysApi:
@@ -233,7 +235,7 @@ class KeysApi:
         errors=(NoSuchKey, NotOffered),
     )
     async def rotate_key(self, request: Request, key_id: str) -> Answer:
-        """Give an access key a new secret. Its id, its rights and its buckets stay."""
+        """Replace the secret of an access key, keeping its ID, permissions and buckets."""
         wanted = await read_json(request, _KeyRotation)
         until_ms = int((self._wall_clock() + wanted.overlap) * 1000) if wanted.overlap else 0
         made = await self._keys.rotate(decode_path(key_id.encode()), wanted.secret, until_ms)
@@ -282,9 +284,9 @@ class KeysApi:
         errors=(FormerToken, NotOffered),
     )
     async def replace_token(self, request: Request) -> Answer:
-        """Replace the admin token. One in the configuration of a node is still accepted there."""
+        """Replace the admin token. A token set in a node's configuration stays valid there."""
         wanted = await read_json(request, _NewToken)
-        self._keys.require_upgrade("This way to replace the admin token")
+        self._keys.require_upgrade("Replacing the admin token through the API")
         await self._keys.set_admin_token(wanted.token)
         await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, wanted.token)
         return Answer(204, [])
@@ -292,7 +294,7 @@ class KeysApi:
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
     @describe("Keys", needs="own bucket", answers={200: _Rights})
     async def list_rights(self, request: Request, bucket: str) -> Answer:
-        """List the rights in a bucket."""
+        """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         table = self._keys.table
@@ -313,7 +315,7 @@ class KeysApi:
         errors=(NoSuchKey, Replaced, SettingsFull),
     )
     async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
-        """Give an access key a right in a bucket."""
+        """Grant an access key a permission in a bucket."""
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         return await self._give(request, found.bucket_id, found.name, key_id)
 
@@ -327,7 +329,7 @@ class KeysApi:
         errors=(NoSuchKey, NotOffered, Replaced),
     )
     async def give_right_in_all(self, request: Request, key_id: str) -> Answer:
-        """Give an access key a right in all buckets, also in those that are made later."""
+        """Grant an access key a permission in all current and future buckets."""
         return await self._give(request, ALL_BUCKETS, "*", key_id)
 
     async def _give(self, request: Request, bucket_id: bytes, bucket: str, key_id: str) -> Answer:
@@ -336,7 +338,7 @@ class KeysApi:
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
             raise _bad(f"A prefix has at most {PREFIX_BYTES_MAX} bytes and no NUL character.")
         if wanted.right == "owner" and prefix:
-            raise _bad("An owner owns the whole bucket, so this right takes no prefix.")
+            raise _bad("The owner permission covers the whole bucket, so it takes no prefix.")
         holder = decode_path(key_id.encode())
         target = f"{wanted.right} in {bucket}/{prefix} for {holder}"
         request.audit_note = AuditNote(target=target, is_change=True)
@@ -354,11 +356,11 @@ class KeysApi:
         path=KEY_ID,
         query=_CHOICE_OF_RIGHTS,
         headers=RETRY,
-        answers={204: Returned(None, "The key does not have these rights any more.")},
+        answers={204: Returned(None, "The grants were removed.")},
         errors=(NoSuchKey, Replaced),
     )
     async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
-        """Take away the rights of an access key in a bucket."""
+        """Remove an access key's grants in a bucket."""
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         return await self._take(request, found.bucket_id, key_id)
 
@@ -368,11 +370,11 @@ class KeysApi:
         path=KEY_ID,
         query=_CHOICE_OF_RIGHTS,
         headers=RETRY,
-        answers={204: Returned(None, "The key does not have these rights any more.")},
+        answers={204: Returned(None, "The grants were removed.")},
         errors=(Replaced,),
     )
     async def take_rights_in_all(self, request: Request, key_id: str) -> Answer:
-        """Take away the rights of an access key that cover all buckets."""
+        """Remove an access key's grants that apply to all buckets."""
         return await self._take(request, ALL_BUCKETS, key_id)
 
     async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
@@ -391,7 +393,7 @@ class KeysApi:
     @app.route("/v1/links", methods=["POST"])
     @describe("Keys", needs="signer", body=_NewLink, answers={200: _Link})
     async def create_link(self, request: Request) -> Answer:
-        """Make a link to one file, signed with the client's access key."""
+        """Create a presigned URL for one file, signed with the client's access key."""
         wanted = await read_json(request, _NewLink)
         bucket, key = check_bucket(wanted.bucket), check_key(wanted.key)
         if wanted.method not in ("GET", "PUT"):
@@ -408,7 +410,9 @@ class KeysApi:
             access_of(request).require("read" if wanted.method == "GET" else "write", bucket, key)
             key_id, now = request.access.key_id, self._wall_clock()
             if not key_id:
-                raise AccessDenied("access_denied", "Only an access key can sign a link.")
+                raise AccessDenied(
+                    "access_denied", "Only an access key can create a presigned URL."
+                )
             secret = access_of(request).secret
             method = wanted.method.encode()
             seconds = wanted.seconds

@@ -24,7 +24,7 @@ _SCHEMES: dict[str, dict[str, Any]] = {
         "type": "apiKey",
         "in": "header",
         "name": "Authorization",
-        "description": "An AWS signature of version 4, made with an access key for the service s3.",
+        "description": "AWS Signature Version 4 with an access key, for the service s3.",
         "x-amazon-apigateway-authtype": "awsSigv4",
     },
     "adminToken": {

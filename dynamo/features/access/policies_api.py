@@ -64,14 +64,14 @@ class _AccessCheck(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _CheckResult(msgspec.Struct):
-    """The decision about a request."""
+    """The authorization result."""
 
     allowed: bool
     reason: str
     """The deciding statement, grant or ACL."""
 
     missing_context: list[str]
-    """Condition keys that a policy has asked for, and that had no value."""
+    """Condition keys that a policy tested but that had no value."""
 
 
 class _KeyImport(msgspec.Struct, forbid_unknown_fields=True):
@@ -173,7 +173,7 @@ class PoliciesApi:
         errors=(NoSuchKey, NoSuchBucket, PolicyError),
     )
     async def check_access(self, request: Request, key_id: str) -> Answer:
-        """Tell whether a request of an access key would be allowed, and why."""
+        """Check whether an access key may make a request, and return the reason."""
         asked, holder = await read_json(request, _AccessCheck), decode_path(key_id.encode())
         request.audit_note = AuditNote(target=holder, is_change=False)
         action, missing = _read_action(asked), set[str]()

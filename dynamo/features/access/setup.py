@@ -120,7 +120,7 @@ class AccessSetup:
             token = await self.in_thread(partial(self.preparation.folder.read, "admin"))
         except ConfigError as error:
             if self._seen_token != error.problem:
-                log.warn("The admin token stays as it is: {why}", why=error.problem)
+                log.warn("The admin token is unchanged: {why}", why=error.problem)
             self._seen_token = error.problem
             return FILE_S
         # If this process has written the file meanwhile, the token may be outdated.
@@ -185,9 +185,9 @@ class AccessSetup:
             return False
         if self._shown_key not in ("", keys.table.first_key):
             log.warn(
-                "The first access key of the cluster is {first}, because another node made it at "
-                "the same moment. That node has it in secrets/first_key. {shown} works too, but "
-                "does not own the buckets that were made without a key.",
+                "The first access key of the cluster is {first}, which another node created "
+                "concurrently and stored in its secrets/first_key. {shown} is also valid, but "
+                "does not own the buckets that were created without a key.",
                 first=keys.table.first_key,
                 shown=self._shown_key,
             )
@@ -216,9 +216,9 @@ class AccessSetup:
         if self._seen_token == self.preparation.spare_admin_token:
             SecretFolder(self.preparation.config.node.data_dir).delete("admin")
             log.warn(
-                "The admin token that this node has shown is no longer valid, because another node "
-                "has given the cluster one too, or an operator has. Such a node has it in "
-                "secrets/admin or in its configuration."
+                "The admin token that this node logged is no longer valid, because another node "
+                "or an operator has set a different one. Look for it in secrets/admin or the "
+                "configuration of the other nodes."
             )
 
 
@@ -236,7 +236,7 @@ def tell_cluster(preparation: Preparation) -> None:
         if is_private():
             text, command = "run this command there", invitation(config)
         else:
-            text, command = "run there what this command prints here", "dynamo invite"
+            text, command = "run the output of this command there", "dynamo invite"
             command += f" --conf {quote(str(config.file))}" if config.file else ""
         log.info(
             "To add a node, install dynamo on another machine and {text}:",
@@ -252,8 +252,8 @@ def tell_admin_token(preparation: Preparation, token: str) -> None:
     file = SecretFolder(preparation.config.node.data_dir).where / "admin"
     word = credential(token, None if is_private() else file)
     log.info(
-        "The admin token of the cluster is in {file}. It is for those who look after its nodes and "
-        "keys. With this command, `dynamo` uses it from now on:",
+        "The admin token of the cluster is in {file}. It is needed to manage nodes and keys. To "
+        "log in with it:",
         file=str(file),
         commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", word)],
     )
@@ -269,16 +269,15 @@ def tell_first_key(preparation: Preparation, made: NewKey) -> None:
         folder.write(FIRST_KEY, f"{secret}\n")
     except ConfigError as error:
         log.warn(
-            "The first access key could not be stored: {why}. With the admin token, `dynamo key "
-            "make` makes another one.",
+            "The first access key could not be stored: {why}. Create another one with the admin "
+            "token and `dynamo key make`.",
             why=error.problem,
         )
         return
     word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
     log.info(
-        "This is the first access key of the cluster, {key_id}. It can make buckets, and is in "
-        "{file}. The first command makes a bucket. With the second one, `dynamo` uses the key from "
-        "now on:",
+        "This is the first access key of the cluster, {key_id}. It can create buckets, and is in "
+        "{file}. These commands create a bucket and log in with the key:",
         key_id=made.id,
         file=str(folder.where / FIRST_KEY),
         commands=[

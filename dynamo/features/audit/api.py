@@ -37,15 +37,15 @@ FOUND_MAX = 10_000
 PATIENCE_S = 8.0
 
 FILE_AND_KEY: Named = {
-    "file": about(str, "Only this `BUCKET/KEY`, or all below `BUCKET/` or `BUCKET/FOLDER/`."),
-    "key": about(str, "Only the access key with this id or name."),
+    "file": about(str, "Filter by file (`BUCKET/KEY`), bucket (`BUCKET/`) or `BUCKET/PREFIX/`."),
+    "key": about(str, "Filter by access key ID or name."),
 }
 _PARAMETERS: Named = {
     **FILE_AND_KEY,
-    "since": about(str, "Only from this time on, such as `2026-12-24T18:00:00Z`, or `2h` ago."),
-    "until": about(str, "Only up to this time."),
+    "since": about(str, "Start of the time range, such as `2026-12-24T18:00:00Z`, or `2h` ago."),
+    "until": about(str, "End of the time range."),
     "only": about(Literal["deletes"], "Only deletes of files, versions and buckets."),
-    "start_after": about(str, "`next` of the last page."),
+    "start_after": about(str, "The `next` value of the previous page."),
     **PAGE_LIMIT,
 }
 
@@ -80,7 +80,7 @@ class AuditApi:
     @app.route("/v1/audit", methods=["GET"])
     @describe("Cluster", query=_PARAMETERS, answers={200: _AuditPage})
     async def search_audit_log(self, request: Request) -> Answer:
-        """Search the audit logs of all nodes: who has deleted or changed what, and when."""
+        """Search the audit logs of all nodes."""
         given, coordinator = read_query(request, _PARAMETERS), self.coordinator
         limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
         before = _read_place(given.get("start_after"))
@@ -133,5 +133,7 @@ def _read_place(text: str | None) -> Place:
         return NUMBER_MAX, ""
     number, _, name = text.partition("-")
     if not (number.isascii() and number.isdigit() and len(number) <= 18 and name):
-        raise BadRequest("bad_parameter", "start_after must be the `next` of a page.")
+        raise BadRequest(
+            "bad_parameter", "start_after must be the `next` value of a previous page."
+        )
     return int(number), name

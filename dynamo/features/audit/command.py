@@ -15,7 +15,7 @@ from dynamo.text.phrases import MISSING, key_words, moment, names, printable, sp
 from dynamo.text.timestamps import read_moment, timestamp
 
 PAGE = 1000
-HEAD = ("TIME", "BY", "DID", "WHAT", "FROM", "NODE")
+HEAD = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
 ID_CHARS = 8
 """So much of its id tells a key from another one with the same name."""
@@ -33,9 +33,9 @@ _KINDS = {"expiry": "expiries"}
 
 @click.command()
 @click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
-@click.option("--key", metavar="KEY", help="Only this access key, by its id or name.")
-@click.option("--since", metavar="TIME", help="From 14:30, '2026-12-24 18:00', or 2h ago on.")
-@click.option("--until", metavar="TIME", help="Up to this time.")
+@click.option("--key", metavar="KEY", help="Filter by access key ID or name.")
+@click.option("--since", metavar="TIME", help="Start time: 14:30, '2026-12-24 18:00', or 2h (ago).")
+@click.option("--until", metavar="TIME", help="End time, in the same formats as --since.")
 @click.option("--deletes", is_flag=True, help="Only deletes of files, versions and buckets.")
 @click.option(
     "--limit",
@@ -43,16 +43,16 @@ _KINDS = {"expiry": "expiries"}
     default=100,
     show_default=True,
     metavar="COUNT",
-    help="Show so many of the newest entries.",
+    help="Maximum number of entries to show.",
 )
 @with_cluster
 def command(
     session: Session, path: str | None, key: str | None, deletes: bool, limit: int, **times: str
 ) -> None:
-    """Say who has deleted or changed what, and when.
+    """Show who deleted or changed what, and when.
 
-    It searches the audit logs of all nodes. A PATH that ends in / is a folder with all that is
-    below it. The newest entry comes first. The exit status is 75 if a node's entries are missing.
+    Searches the audit logs of all nodes, newest entry first. A PATH that ends in / is a prefix. The
+    exit status is 75 if a node's entries are missing.
     """
     client, now = session.client(), session.timing.wall()
     place = None if path is None else read_path(path)
@@ -64,7 +64,7 @@ def command(
         asked = {**query, "limit": str(min(limit - len(entries), PAGE))}
         answer = client.ask("GET", "/v1/audit", asked, accept=(404,))
         if answer.status == 404:
-            raise Failure("This node runs an older release. Ask a newer one.", NOT_THERE)
+            raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
         session.print_or_say(answer, "")
         page = answer.json()
         entries += page["entries"]
@@ -74,12 +74,12 @@ def command(
         query["start_after"] = page["next"]
     if not session.as_json:
         if entries:
-            print_table(HEAD, [_row(entry, now) for entry in entries], wrapped="BY DID WHAT")
+            print_table(HEAD, [_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET")
         else:
-            advice = " For a folder, end its name with a slash." * bool(
+            advice = " For a prefix, end the path with a slash." * bool(
                 place and not place.is_folder
             )
-            click.echo(f"No such entry was found.{advice}", err=True)
+            click.echo(f"No matching entries.{advice}", err=True)
         for remark in _remarks(entries, page, now):
             click.echo(remark, err=True)
     if silent:
@@ -128,7 +128,7 @@ def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterabl
         yield "There may be older entries. --limit shows more."
     if missing := sum(entry.get("left_out", 0) for entry in entries):
         count = spoken_count(missing, "entry", "entries")
-        yield f"{count} in between could not be recorded, as happens in a flood of refusals."
+        yield f"{count} in this period could not be recorded, for example due to rate limiting."
     oldest = entries[-1]["time"] if page["next"] and entries else ""
     lost: dict[str, list[Any]] = {}
     for each in page["dropped"]:

@@ -124,7 +124,7 @@ class AuditLog:
                 node,
                 f"The audit log of {node} cannot be written: {self._fault}.",
                 "No file is affected, but `dynamo audit` lacks entries.",
-                (Remedy("Make room on the disk of its data directory, or repair that."),),
+                (Remedy("Free up space on the disk of its data directory, or repair the disk."),),
             )
 
     def _add(self, entry: AuditEntry) -> None:

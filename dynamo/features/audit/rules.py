@@ -30,7 +30,7 @@ Place = tuple[int, str]
 
 
 class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """A line of the audit log. Fields without a value are left out."""
+    """An audit log entry. Empty fields are omitted."""
 
     time: str = ""
     """The time at which the request ended."""
@@ -40,18 +40,18 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     `access` is open."""
 
     name: str = ""
-    """The name that the key had then."""
+    """The key's display name at the time of the request."""
 
     address: str
     action: str
-    """The method and the route, or the name that S3 has for the action."""
+    """The HTTP method and route, or the S3 action."""
 
     target: str
     """The path, or the bucket, the file, the key or the member that the request was about."""
 
     outcome: Outcome
-    """`unknown` if the client left before the answer. Then, and after a status of 500 or more, the
-    request may have taken effect."""
+    """`unknown` if the client disconnected before the response. In that case, and after a 5xx
+    status, the request may still have taken effect."""
 
     status: int
     """The HTTP status, 0 if there is none."""
@@ -62,16 +62,16 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     """`BUCKET/KEY`, or `BUCKET/` if the request was about a whole bucket."""
 
     version: str = ""
-    """The id of the version, if one was deleted for good."""
+    """The version ID, if a version was permanently deleted."""
 
     left_out: int = 0
-    """The entries that are missing before this one."""
+    """The number of entries dropped before this one."""
 
     number: int = 0
-    """The time in microseconds since the epoch, or a little more, so that it is unique."""
+    """Sequence number: microseconds since the epoch, incremented if needed to be unique."""
 
     node: str = ""
-    """The process that has recorded it. Only the answer to a search has this."""
+    """The process that recorded the entry. Set only in search results."""
 
 
 class AuditQuery(msgspec.Struct, frozen=True):

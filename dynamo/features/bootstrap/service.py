@@ -153,7 +153,7 @@ class Bootstrap:
         node, key_id = host_of(self.coordinator.view.name), self.wanted.key_id
         if not self._is_done:
             says = f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
-            means = "It is not ready until they exist."
+            means = "The node is not ready until they exist."
             yield Problem("bootstrap", "warn", node, says.strip(), means, stops=True)
             return
         with suppress(DynamoError):
@@ -194,6 +194,6 @@ def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
         "note",
         node,
         f"The key {key_id!r} in the section `bootstrap` of {node} {state}.",
-        "Clients with the configured secret are refused. A restart never changes a key.",
+        "Clients with the configured secret are rejected. A restart never changes a key.",
         (Remedy("Correct the section, or give the key the configured secret.", command),),
     )

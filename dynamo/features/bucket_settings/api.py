@@ -51,23 +51,23 @@ _ACTIONS = {
 
 
 class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
-    """A rule in which a misspelt field is refused."""
+    """A CORS rule. Unknown fields are rejected."""
 
 
 _CORS = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
 
 class _NewSite(msgspec.Struct, forbid_unknown_fields=True):
-    """The pages of a web site. Its redirect rules stay as they are."""
+    """The index and error documents of a website. Existing redirect rules are kept."""
 
     index: str = "index.html"
-    """The name of the page that stands for its folder."""
+    """The index document, served for paths that end in a slash."""
     error: str = ""
-    """The file to show for what is missing or forbidden."""
+    """The error document, served with 403 and 404 responses."""
 
 
 class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
-    """Settings of a bucket. Those that are left out stay as they are."""
+    """The bucket settings to change. Omitted settings are unchanged."""
 
     versioning: Literal["on", "paused", "off"] | UnsetType = UNSET
     old_versions: NewOldVersions | UnsetType | None = UNSET
@@ -95,11 +95,11 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Settings(msgspec.Struct):
-    """The settings of a bucket. The answer to a change has only those that the change names."""
+    """The settings of a bucket. The response to a PUT contains only the settings that were sent."""
 
     versioning: Versioning | UnsetType = UNSET
     old_versions: KeptVersions | UnsetType | None = UNSET
-    """The time for which old versions stay, None for ever."""
+    """How long noncurrent versions are retained. None means indefinitely."""
 
     expiry: list[ExpiryRule] | UnsetType = UNSET
     other_rules: list[str] | UnsetType = UNSET
@@ -126,7 +126,7 @@ class SettingsApi:
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
     @describe("Buckets", needs="GetLifecycleConfiguration", answers={200: _Settings})
     async def get_settings(self, request: Request, bucket: str) -> Answer:
-        """Get the settings of a bucket: versioning, expiry, CORS, encryption and its web site."""
+        """Get a bucket's versioning, expiry, CORS, encryption and website settings."""
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
@@ -144,7 +144,7 @@ class SettingsApi:
         errors=(Replaced, SettingsFull),
     )
     async def change_settings(self, request: Request, bucket: str) -> Answer:
-        """Change the settings that the body names, all of them or none."""
+        """Change the given bucket settings atomically."""
         name = bucket_name(bucket)
         changes = await read_json(request, _SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
@@ -182,13 +182,13 @@ def _versioning_text(wanted: str, properties: BucketProperties) -> str:
     if wanted == "on":
         if properties.conflicts != "latest":
             raise _bad(
-                "The bucket keeps concurrent versions as siblings, so it cannot keep old ones. Set "
-                "its rule first: `dynamo bucket set BUCKET --conflicts latest`. Of a file that has "
-                "siblings now, only the newest stays."
+                "Versioning requires last-write-wins, but this bucket keeps siblings. First run "
+                "`dynamo bucket set BUCKET --conflicts latest`. Files that have siblings then "
+                "keep only the newest one."
             )
         return "Enabled"
     if can_lock(properties):
-        raise _bad("Files in this bucket can be locked, so its versioning stays on.")
+        raise _bad("Versioning cannot be suspended, because the bucket has object lock.")
     # Old versions stay, so versioning that was on once is only paused.
     return "Suspended" if versioning_of(properties) else ""
 

@@ -16,14 +16,14 @@ from dynamo.kernel.model.formats.versions import keeps_versions
 
 
 class BucketFull(CallersFault):
-    """A file that would make a bucket larger than its `max_bytes`."""
+    """The write would exceed the bucket's quota (`max_bytes`)."""
 
     code = "bucket_full"
     http_status = 507
 
     def __init__(self, bucket: str, max_bytes: int) -> None:
         super().__init__(
-            f"The bucket {bucket!r} may have {max_bytes} bytes, and would have more with this file."
+            f"This file would exceed the quota of bucket {bucket!r} ({max_bytes} bytes)."
         )
 
 

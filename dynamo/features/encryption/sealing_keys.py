@@ -94,7 +94,7 @@ class SealingKeys:
         """
         found = [self.unwrap(self._stored[name]) for name in sorted(self._stored)]
         if not found:
-            raise NotReady("This node does not know the key under which secrets are encrypted yet.")
+            raise NotReady("This node has not received the cluster's encryption key yet.")
         return found
 
     async def seal(self, label: str, text: str) -> bytes:
@@ -116,7 +116,7 @@ class SealingKeys:
                 await self.buckets.make(name, content, change=True)
                 is_changed = True
         if is_changed:
-            log.info("The access keys are encrypted under the cluster's present secret now")
+            log.info("The access keys are now encrypted under the current cluster secret")
 
     def _wrap(self, key: bytes) -> bytes:
         return wrap(key, self._present_secret(), self.random_bytes(NONCE_BYTES))

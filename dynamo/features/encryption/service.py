@@ -83,7 +83,7 @@ class Encryption:
         if kind == "customer" and customer_key is None:
             raise BadRequest(
                 "customer_key_missing",
-                "This file is encrypted with a key that its owner keeps. Send that key with the "
+                "This file is encrypted with a customer key (SSE-C). Send that key with the "
                 "request, through the S3 API.",
             )
         if kind == "cluster":
@@ -97,7 +97,7 @@ class Encryption:
             if found is not None:
                 return found
         if kind == "cluster":
-            raise NotReady("This node does not know yet under which key the file is encrypted.")
+            raise NotReady("This node has not received the encryption key of this file yet.")
         raise AccessDenied("wrong_customer_key", "The file is encrypted with another key.")
 
     def decryptor(self, content_key: bytes, parts: Sequence[Part], start: int) -> Crypt:
@@ -116,7 +116,7 @@ def require_allowed(bucket: Bucket, key: bytes | None) -> None:
     """Raise `AccessDenied` if a bucket does not take new files that are encrypted with `key`."""
     if kind_of(key) == "customer" and bucket.properties.document(BLOCKED) == "SSE-C":
         raise AccessDenied(
-            "customer_key_blocked", "This bucket takes no new files with customer keys (SSE-C)."
+            "customer_key_blocked", "This bucket blocks uploads with customer keys (SSE-C)."
         )
 
 
@@ -140,6 +140,6 @@ def require_no_customer_key(customer_key: bytes | None) -> None:
     if customer_key is not None:
         raise BadRequest(
             "customer_key_unused",
-            "This file is not encrypted with a key that its owner keeps. Send the request without "
-            "a key.",
+            "This file is not encrypted with a customer key (SSE-C). Send the request without a "
+            "key.",
         )

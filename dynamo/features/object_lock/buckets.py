@@ -13,8 +13,8 @@ class BucketLocked(CallersFault):
 
     def __init__(self, bucket: str) -> None:
         super().__init__(
-            f"Files in the bucket {bucket!r} may be locked. Delete all their versions through S3 "
-            "first, as far as their locks allow it."
+            f"The bucket {bucket!r} has object lock, so it must be empty to be deleted. First "
+            "delete all its versions through S3, once their locks allow it."
         )
         self.bucket = bucket
 

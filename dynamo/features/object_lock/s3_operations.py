@@ -136,7 +136,7 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
 
     def edit(version: Version) -> dict[str, str]:
         if not can_change(retention_of(version), new, now_ms, bypass=bypass):
-            raise _protected("The present retention does not allow this change.")
+            raise _protected("The current retention does not allow this change.")
         return {RETENTION: "" if new is None else new.encode()}
 
     version_id = await change_stored(store, call, found, edit)
@@ -160,7 +160,7 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
     root = parse(await read_document(store, call), "LegalHold")
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
-        raise malformed_xml("The Status of a legal hold is ON or OFF.")
+        raise malformed_xml("The Status of a legal hold must be ON or OFF.")
     text = status
     show_to_policy(call.request, {_HOLD.encode(): text.encode()})
     found, _ = await find_allowed(store, call)
@@ -244,14 +244,14 @@ def _read_mode(text: str | None) -> Mode:
     for mode in MODES:
         if mode == text:
             return mode
-    raise malformed_xml("The Mode is GOVERNANCE or COMPLIANCE.")
+    raise malformed_xml("The Mode must be GOVERNANCE or COMPLIANCE.")
 
 
 def _read_count(text: str) -> int:
     try:
         return int(text[:12])
     except ValueError:
-        raise malformed_xml("Days and Years are whole numbers.") from None
+        raise malformed_xml("Days and Years must be integers.") from None
 
 
 def _missing_lock() -> S3Error:

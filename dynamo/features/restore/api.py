@@ -37,44 +37,44 @@ AHEAD_MS = 5000
 
 class _Restore(msgspec.Struct, forbid_unknown_fields=True):
     key: str | None = None
-    """One file."""
+    """The file to restore."""
 
     prefix: str | None = None
-    """All files whose names begin so, in place of `key`."""
+    """Restore all files with this prefix. An alternative to `key`."""
 
     version: str | None = None
-    """The id of the version that is to be the current one of `key`."""
+    """The ID of the version of `key` to restore."""
 
     as_of: str | None = None
-    """A time with its zone, such as `2026-12-24T18:00:00Z`. Whole seconds include all of that
-    second. Without it and without a version, deleted files come back."""
+    """The point in time to restore to, such as `2026-12-24T18:00:00Z`. A whole second includes all
+    writes in that second. Without `as_of` and `version`, deleted files are restored."""
 
     delete_newer: bool = False
-    """True to put a delete marker on files that are known not to have existed at that time."""
+    """True to add delete markers to files that are known not to have existed at `as_of`."""
 
     dry_run: bool = False
-    """True to change nothing."""
+    """True to report the changes without making them."""
 
     start_after: str = ""
-    """`next` of the last answer."""
+    """The `next` value of the previous response."""
 
 
 class _Restored(msgspec.Struct):
-    """The part of a restore that one request has done."""
+    """One page of restore results."""
 
     files: list[RestoredFile]
     next: str | None
     """The `start_after` for the next request, None after the last one."""
 
     as_of: Moment | None
-    """The moment, as it was understood."""
+    """The restore point, as parsed."""
 
     whole_since: Moment | None
-    """None, unless files that were deleted before this time may be gone without a trace, and
-    `as_of` is earlier."""
+    """Files deleted before this time may be missing from the version history. None unless `as_of`
+    is earlier."""
 
     kept_days: int | None
-    """The days after which a rule may remove what the restore has replaced or deleted."""
+    """Days until a lifecycle rule may expire the versions that this restore made noncurrent."""
 
 
 @attrs.define(eq=False)
@@ -96,10 +96,9 @@ class RestoreApi:
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
     )
     async def restore(self, request: Request, bucket: str) -> Answer:
-        """Bring back deleted files, or files as they were.
+        """Restore deleted files or earlier versions.
 
-        This adds versions and destroys none. One request does a part of a large folder. It does no
-        harm to repeat one.
+        A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
         name, wanted = bucket_name(bucket), await read_json(request, _Restore)
         _check(wanted)
@@ -151,7 +150,7 @@ def _check(wanted: _Restore) -> None:
     if wanted.key is not None:
         check_key(wanted.key)
     if "\0" in f"{wanted.prefix}{wanted.start_after}":
-        raise _bad("No name has a NUL character.")
+        raise _bad("Names cannot contain a NUL character.")
     if wanted.version is not None and (wanted.key is None or wanted.as_of is not None):
         raise _bad("version is for one file, and cannot be given with as_of.")
     if wanted.version is not None and not is_id(wanted.version):
@@ -168,7 +167,7 @@ def _read_past(text: str, now: float) -> tuple[int, int]:
         raise _bad(f"as_of {text[:60]!r} {error}.") from None
     if first_ms > now * 1000 + AHEAD_MS:
         present = timestamp(int(now * 1000))
-        raise _bad(f"The moment {text[:60]} is in the future. The cluster's time is {present}.")
+        raise _bad(f"The time {text[:60]} is in the future. The cluster's time is {present}.")
     return max(first_ms, 0), max(last_ms, 0)
 
 

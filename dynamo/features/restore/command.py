@@ -29,11 +29,11 @@ _GAPS = ("not_kept", "maybe_not_kept")
 
 @click.command()
 @click.argument("path", type=STORED_PATH, metavar="BUCKET/PATH")
-@click.option("--version", metavar="ID", help="The version of a file, from `dynamo versions`.")
+@click.option("--version", metavar="ID", help="The version to restore, from `dynamo versions`.")
 @click.option(
     "--as-of",
     metavar="TIME",
-    help="Make the files as they were then: 14:30, '2026-12-24 18:00', or 2h for two hours ago.",
+    help="Restore to this point in time: 14:30, '2026-12-24 18:00', or 2h for two hours ago.",
 )
 @click.option(
     "--delete-newer",
@@ -45,14 +45,14 @@ _GAPS = ("not_kept", "maybe_not_kept")
 def command(
     session: Session, path: str, version: str | None, as_of: str | None, **flags: bool
 ) -> None:
-    """Bring back deleted files, or files as they were.
+    """Restore deleted files or earlier versions.
 
-    A PATH that ends in / is a folder with all that is below it. Without an option, what is deleted
-    comes back, and other files stay as they are. A restore adds versions and destroys none.
+    A PATH that ends in / is a prefix. Without options, only deleted files are restored. A restore
+    adds versions and never removes any.
     """
     place, now = read_path(path), session.timing.wall()
     if version is not None and (as_of is not None or place.is_folder):
-        raise Failure("--version is for one file, and does not go with --as-of.", WRONG_USE)
+        raise Failure("--version is for one file, and cannot be combined with --as-of.", WRONG_USE)
     if flags["delete_newer"] and as_of is None:
         raise Failure("--delete-newer needs --as-of.", WRONG_USE)
     body: dict[str, Any] = {"prefix" if place.is_folder else "key": place.key, **flags}
@@ -66,8 +66,8 @@ def command(
         raise Failure(f"There is no file in {place}, and no old version is kept.", NOT_THERE)
     click.echo("\n".join(report.sum_up()), err=True)
     if failed := report.outcomes["failed"]:
-        advice = " It does no harm to run the command again." * bool(report.errors)
-        raise Failure(f"Left as it is now: {spoken_count(failed, 'file')}.{advice}")
+        advice = " It is safe to run the command again." * bool(report.errors)
+        raise Failure(f"Not restored: {spoken_count(failed, 'file')}.{advice}")
 
 
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -136,7 +136,7 @@ class _Report:
         """Yield the lines for the end."""
         outcomes, last = self.outcomes, self._last
         if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._said.values()):
-            yield f"There are {unnamed:,} more lines like these. --dry-run --json has all."
+            yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
         done = [
             f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
             f"{spoken_count(outcomes[outcome], 'file')}."
@@ -145,23 +145,23 @@ class _Report:
         ]
         if done or not outcomes["failed"]:
             then = moment(self.body["as_of"], self.now, with_seconds=True)
-            as_of = [f"The moment is {then}."] if self.body["as_of"] else []
+            as_of = [f"Restore point: {then}."] if self.body["as_of"] else []
             yield " ".join([*(done or [self._explain_nothing()]), *as_of])
         if outcomes["newer"]:
             yield f"Kept: {spoken_count(outcomes['newer'], 'file')} that did not exist then."
         if self._gone:
-            yield f"No version is kept any more of {spoken_count(self._gone, 'deleted file')}."
+            yield f"No versions remain of {spoken_count(self._gone, 'deleted file')}."
         if last.get("whole_since"):
             since = moment(last["whole_since"], self.now, with_seconds=True)
-            yield f"Files that were deleted before {since} may be gone without a trace."
+            yield f"Files deleted before {since} may be missing from the version history."
         if done and last.get("kept_days") and (self.body["as_of"] or self.body["version"]):
-            yield f"What a restore replaces is kept for {spoken_count(last['kept_days'], 'day')}."
+            yield f"Replaced versions are kept for {spoken_count(last['kept_days'], 'day')}."
 
     def _explain_nothing(self) -> str:
         if self.body["as_of"] is not None:
-            return "Nothing to restore: no file that is kept from then has changed since."
+            return "Nothing to restore: no file with a version from that time has changed since."
         if self.place.is_folder:
-            return "Nothing to restore: no deleted file is kept. --as-of undoes changes."
+            return "Nothing to restore: no deleted file has versions left. --as-of undoes changes."
         return "The file is not deleted. Choose an old version with --version or --as-of."
 
 

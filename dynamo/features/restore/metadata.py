@@ -30,7 +30,7 @@ RemarkCode = Literal[
 
 
 class Remark(msgspec.Struct, frozen=True):
-    """A way in which a file is not, or may not be, as it was."""
+    """A warning that the restored file may differ from the original."""
 
     code: RemarkCode
     detail: str
@@ -93,7 +93,7 @@ class RestoredNotes:
         if not text or text == self.notes.get(ACL):
             return
         if decode_acl(text).is_public and rules.block.block_public_acls:
-            why = "the bucket's public access block refuses public ACLs"
+            why = "the bucket's public access block forbids public ACLs"
         elif self.access.is_allowed(
             "PutObjectAcl", self.bucket.name, self.key, stored_rights(self.old)
         ):

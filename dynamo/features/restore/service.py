@@ -49,10 +49,10 @@ AT_ONCE = 8
 Outcome = Literal["restored", "deleted", "unchanged", "newer", "failed"]
 
 _GAPS: dict[Finding, str] = {
-    "not_kept": "The file did exist then, but that version is not kept any more.",
-    "maybe_not_kept": "No version of that time is kept, and nobody can tell if the file existed.",
+    "not_kept": "The file existed at that time, but that version is no longer retained.",
+    "maybe_not_kept": "No version from that time is retained. The file may not have existed then.",
 }
-_NO_CONTENT = "The file is deleted, and none of its versions is kept any more."
+_NO_CONTENT = "The file is deleted, and none of its versions is retained."
 
 
 class RestoredFile(msgspec.Struct):
@@ -60,10 +60,10 @@ class RestoredFile(msgspec.Struct):
 
     key: str
     outcome: Outcome
-    """`newer`: the file did not exist at that time, and stays. `failed`: it stays as it is."""
+    """`newer` means that the file did not exist at the restore point, and was left unchanged."""
 
     changed: Moment | UnsetType = UNSET
-    """The last change before the restore."""
+    """When the file was last modified before the restore."""
 
     source: str | UnsetType = msgspec.field(default=UNSET, name="from")
     """The id of the version that is restored."""
@@ -72,7 +72,7 @@ class RestoredFile(msgspec.Struct):
     """The id of the new version."""
 
     code: str | UnsetType = UNSET
-    """The reason why the file stays away: `not_kept`, `maybe_not_kept`, or the code of an error."""
+    """Why the file was not restored: `not_kept`, `maybe_not_kept`, or an error code."""
 
     detail: str | UnsetType = UNSET
     remarks: list[Remark] = []
@@ -162,8 +162,8 @@ class Restorer:
         if is_early and all(written_ms(each) >= made_ms for each in known):
             raise BadRequest(
                 "bad_body",
-                f"The bucket was made at {timestamp(made_ms)}, so it had no files at "
-                f"{timestamp(self.as_of_ms or 0)}. Name a later time.",
+                f"The bucket was created at {timestamp(made_ms)}, so it had no files at "
+                f"{timestamp(self.as_of_ms or 0)}. Choose a later time.",
             )
 
     def _plan(self, past: FileHistory) -> RestoredFile:
@@ -175,7 +175,7 @@ class Restorer:
         elif finding in _GAPS:
             told.outcome, told.code, told.detail = "failed", finding, _GAPS[finding]
             if content is not None:
-                told.detail += f" An older one is, with the id {content.id}."
+                told.detail += f" An older version is available: {content.id}."
         elif finding == "absent" or content is None:
             if not newest.is_delete_marker:
                 told.outcome = "deleted" if self.deletes_newer else "newer"
@@ -188,13 +188,13 @@ class Restorer:
     def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
         """Yield the reasons why a version may not be the file as it was at the moment."""
         if finding == "maybe_older":
-            why = "A later version is not kept any more, and may have been the one to restore."
+            why = "A later version is no longer retained, and may have been the one to restore."
             yield Remark("maybe_older", why)
         if self.moment is None:
             return
         first_ms, last_ms = self.moment
         if written_ms(content) > first_ms:
-            yield Remark("same_second", "This version was written within the second that is named.")
+            yield Remark("same_second", "This version was written during the requested second.")
         for note in content.version.notes:
             if note.name in (TAGS, ACL) and wall_ms_of(note.stamp) > last_ms:
                 what = "tags have" if note.name == TAGS else "ACL has"
@@ -214,7 +214,7 @@ class Restorer:
         now = await self.coordinator.get(name, key, options=STRICT)
         if now.version_id != past.newest.id:
             if not _is_done(past, now):
-                raise NotReady("Somebody has changed the file during the restore, so it stays.")
+                raise NotReady("The file was skipped, because it changed during the restore.")
             told.outcome, told.source = "unchanged", UNSET
         elif told.source is not UNSET:
             await self._write_again(told, told.source)
@@ -237,7 +237,7 @@ class Restorer:
         version = next(iter(found.record.siblings()), None)
         if version is None:
             access.require("GetObjectVersion", name, key)
-            raise NoSuchVersion(f"The file has no version {version_id!r}, or no longer.")
+            raise NoSuchVersion(f"The file has no version {version_id!r}. It may have expired.")
         notes = self._choose_notes(found.bucket, told, version)
         require_versioning(found.bucket)
         if not self.is_dry_run:
@@ -259,12 +259,12 @@ class Restorer:
         """Keep a damaged version from taking the place of a file that can be read."""
         try:
             if old.chunks and not await check_content(self.coordinator, found, old):
-                why = "Only the beginning of this large file was checked for damage."
+                why = "Only the beginning of this large file was checked for corruption."
                 told.remarks.append(Remark("unchecked", why))
         except StorageFault:
             raise NoSuchVersion(
-                "No node that is up has all of this version intact, so the file stays as it is. "
-                "`dynamo status` names nodes that are away, and damaged files."
+                "No reachable node has an intact replica of this version, so it was not "
+                "restored. `dynamo status` lists nodes that are down and corrupt files."
             ) from None
 
     def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
@@ -272,19 +272,19 @@ class Restorer:
         access, keeping = access_of(self.request), self.keeping
         access.require("GetObjectVersion", bucket.name, told.key, stored_rights(old))
         if is_delete_marker(old):
-            raise NoSuchVersion("This version only says that the file was deleted. Take another.")
+            raise NoSuchVersion("This version is a delete marker. Choose another version.")
         if key_kind(old) == "customer":
             require_allowed(bucket, old.meta[KEY_META].encode())
         chosen = RestoredNotes(access, bucket, told.key, old)
         chosen.choose(keeping.now_ms)
         told.remarks += chosen.remarks
         if PARTS_META in old.meta and is_encrypted_anew(bucket, old):
-            why = "The bucket encrypts files by now, so this one has lost its division into parts."
+            why = "The bucket now encrypts files, so this multipart file is restored as one part."
             told.remarks.append(Remark("no_parts", why))
         new = msgspec.structs.replace(old, stamp=keeping.now_ms << LOGICAL_BITS)
         expiry = expiry_of(keeping.rules, told.key, new, keeping.day_ms)
         if expiry is not None and expiry[0] <= keeping.now_ms:
-            why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Switch it off."
+            why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Disable the rule."
             told.remarks.append(Remark("expires", why))
         return chosen.notes
 
@@ -309,10 +309,10 @@ def require_versioning(bucket: Bucket) -> None:
     if state != "Enabled":
         raise BadRequest(
             "no_versioning",
-            "Versioning is paused, so a restore could destroy the present version. Switch it on in "
+            "Versioning is paused, so a restore could destroy the current version. Enable it in "
             "the bucket's settings, or with `dynamo bucket set BUCKET --versioning on`."
             if state
-            else "This bucket has no versioning. What was replaced or deleted is not kept in it, "
-            "so only a backup or a mirror can have it. For later changes, use "
-            "`dynamo bucket set BUCKET --versioning on`.",
+            else "This bucket has no versioning, so overwritten or deleted files can only be "
+            "recovered from a backup or a mirror. To keep future versions, use `dynamo "
+            "bucket set BUCKET --versioning on`.",
         )

@@ -136,10 +136,10 @@ class FramedBody:
 
 
 def _malformed() -> S3Error:
-    return invalid_request("The frames of the body (aws-chunked) are malformed.")
+    return invalid_request("The aws-chunked encoding of the body is malformed.")
 
 
 def _incomplete() -> S3Error:
     return S3Error(
-        400, "IncompleteBody", "The body ended too early, or has another length than announced."
+        400, "IncompleteBody", "The body is truncated, or does not match its declared length."
     )

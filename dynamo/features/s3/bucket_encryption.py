@@ -55,7 +55,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         raise malformed_xml("Send one rule.")
     default, blocked = (rules[0].find(name) for name in (_DEFAULT, _BLOCKED_TYPES))
     if default is None and blocked is None:
-        raise malformed_xml("The rule needs a default encryption, or blocks one.")
+        raise malformed_xml("The rule needs a default encryption or BlockedEncryptionTypes.")
     has_key = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
     documents = {
         ENCRYPTION: "" if default is None else _read_algorithm(default),
@@ -64,7 +64,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     if blocked is not None:  # Otherwise what the bucket blocks stays as it is, as on AWS.
         documents[BLOCKED] = (child_text(blocked, "EncryptionType") or "").strip()
         if len(blocked) != 1 or documents[BLOCKED] not in ("SSE-C", "NONE"):
-            raise malformed_xml("The EncryptionType to block is SSE-C or NONE.")
+            raise malformed_xml("The blocked EncryptionType must be SSE-C or NONE.")
     await change_configuration(store, call, documents)
     return Answer(200, [])
 

@@ -54,7 +54,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     """List the buckets that the client may see, as one page."""
     access = call.access
     if access.is_limited and not access.key_id:
-        raise S3Error(403, "AccessDenied", "Without an access key nobody may list buckets.")
+        raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
     existing = await store.coordinator.list_buckets()
     access.require_listing()
     prefix, token = call.query.get("prefix", ""), call.query.get("continuation-token")
@@ -97,7 +97,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         raise S3Error(
             400,
             "InvalidBucketName",
-            "A bucket's name has 3 to 63 small letters, digits, dots and hyphens.",
+            "A bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens.",
         )
     if (call.header("x-amz-bucket-namespace") or "global") != "global":
         raise not_implemented("All buckets of this store share one namespace.")
@@ -171,7 +171,7 @@ async def head(store: S3Store, call: S3Call) -> Answer:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete a bucket that has no objects."""
     call.access.require("configure", call.bucket)
-    refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} has objects.")
+    refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
     # If an earlier try deleted the bucket, it may have been made again since.
     with suppress(Replaced):
         await store.coordinator.delete_empty_bucket(

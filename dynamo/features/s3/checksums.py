@@ -128,7 +128,7 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         found[name] = text = fields[field].decode("latin-1").strip()
         # The checksum of an object that was uploaded in parts may end in their number.
         if decode_digest(text.partition("-")[0], SIZES[name]) is None:
-            raise S3Error(400, "BadDigest", f"{HEADER}{name} is not such a checksum in base64.")
+            raise S3Error(400, "BadDigest", f"{HEADER}{name} is not a valid base64 checksum.")
     if len(found) > 1:
         raise invalid_request(f"Send a single {HEADER} header, not {len(found)}.")
     return found

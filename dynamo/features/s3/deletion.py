@@ -109,7 +109,8 @@ class _Deletion:
         call, coordinator, expected = self.call, self.store.coordinator, self.expected
         if expected is not None and self._is_replaceable(call.known_bucket.properties):
             raise not_implemented(
-                "A condition cannot name the version null, as writes replace it. Leave out the id."
+                "A conditional delete cannot target the null version, which writes can replace. "
+                "Omit the version ID."
             )
         attempt = read_attempt(call.request)
         client_left = require_recent_read(coordinator.clock, call.request.has_client_left)
@@ -191,9 +192,7 @@ class _Deletion:
 
 
 def _not_as_expected() -> PreconditionFailed:
-    return PreconditionFailed(
-        "The version is not as the request's condition expects, so it was not deleted."
-    )
+    return PreconditionFailed("The version does not match the precondition, so it was not deleted.")
 
 
 @operations.route("POST /bucket?delete", "DeleteObject")

@@ -74,12 +74,14 @@ class ObjectBody(CheckedBody):
             # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
             return []
         if not trailers:
-            raise S3Error(400, "MalformedTrailerError", "The announced checksum is missing.")
+            raise S3Error(
+                400, "MalformedTrailerError", "The declared trailing checksum is missing."
+            )
         if announced is None or trailers.keys() != {HEADER + announced}:
             raise S3Error(
                 400,
                 "MalformedTrailerError",
-                "The body has other trailers than x-amz-trailer announces. Nothing was stored.",
+                "The trailers do not match x-amz-trailer. Nothing was stored.",
             )
         return [(announced, trailers[HEADER + announced])]
 
@@ -143,7 +145,7 @@ def _claims(call: S3Call) -> list[Claim]:
 
 def _wrong_digest(name: str) -> S3Error:
     return S3Error(
-        400, "BadDigest", f"The {name} that was sent is not that of the body. Nothing was stored."
+        400, "BadDigest", f"The {name} that was sent does not match the body. Nothing was stored."
     )
 
 

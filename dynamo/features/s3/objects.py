@@ -173,7 +173,7 @@ def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
     Otherwise anybody could make a link that lets a public object look like something else.
     """
     if call.access.is_limited and not call.access.key_id:
-        raise invalid_request("Only a signed request can choose headers of the response.")
+        raise invalid_request("Only a signed request can override response headers.")
     headers = dict(stored)
     for parameter, name in _OVERRIDES.items():
         if parameter in call.query:

@@ -201,6 +201,6 @@ class _Bounded:
             raise S3Error(
                 400,
                 "EntityTooSmall",
-                f"The policy asks for a file of at least {self._least} bytes.",
+                f"The policy requires a file of at least {self._least} bytes.",
             )
         return data

@@ -85,7 +85,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     root, content = _EMPTY[name]
     asked = parse(await read_document(store, call), root)
     if "".join(element(each.tag, each.text) for each in asked) != content:
-        raise not_implemented(f"?{name} is not supported. It can only stay off.")
+        raise not_implemented(f"?{name} is not supported, and cannot be enabled.")
     return Answer(200, [])
 
 

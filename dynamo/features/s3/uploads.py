@@ -110,7 +110,7 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
         is_framed = True
         if _FRAMED.fullmatch(payload) is None:
             kind = payload.decode("latin-1")
-            raise not_implemented(f"Bodies of the kind {kind} are not supported.")
+            raise not_implemented(f"The payload type {kind} is not supported.")
     if not is_framed:
         has_length = b"content-length" in fields or b"transfer-encoding" in fields
         if needs_length and not has_length:
@@ -119,7 +119,7 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     length = call.header("x-amz-decoded-content-length")
     if length is None or _LENGTH.fullmatch(length) is None:
         raise S3Error(
-            411, "MissingContentLength", "X-Amz-Decoded-Content-Length is missing, or no number."
+            411, "MissingContentLength", "X-Amz-Decoded-Content-Length is missing or invalid."
         )
     signer: FrameSigner | None = None
     if payload.startswith(b"STREAMING-AWS4-HMAC-SHA256"):

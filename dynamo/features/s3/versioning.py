@@ -57,7 +57,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
             "The Versioning element must be specified",
         )
     if status not in ("Enabled", "Suspended"):
-        raise malformed_xml("The Status is Enabled or Suspended.")
+        raise malformed_xml("The Status must be Enabled or Suspended.")
     text = status
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -72,8 +72,8 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
             raise S3Error(
                 409,
                 "InvalidBucketState",
-                "The bucket keeps concurrent versions as siblings, so it cannot keep old ones. Set "
-                f"its rule first: dynamo bucket set {call.bucket} --conflicts latest",
+                "Versioning requires last-write-wins, but this bucket keeps siblings. First run: "
+                f"dynamo bucket set {call.bucket} --conflicts latest",
             )
         # The document keeps the stamp of the first request, which `latest_null` uses.
         return {} if properties.document(VERSIONING) == text else {VERSIONING: text}

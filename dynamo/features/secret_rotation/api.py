@@ -24,26 +24,26 @@ _NOT_CHANGED = Refused("secret_not_changed", "The secret cannot be changed now."
 
 class _SecretRotation(msgspec.Struct, forbid_unknown_fields=True):
     without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
-    """Nodes that are down and must not get the new secret. To return, they need it by hand."""
+    """Down nodes to exclude. They can rejoin only after you install the new secret on them."""
 
 
 class _SecretState(msgspec.Struct):
-    """The latest change of the cluster's secret."""
+    """The state of the latest rotation of the cluster secret."""
 
     step: int
-    """0: there was none. 1: nodes learn the new secret. 2: they use it. 3: they refuse the old."""
+    """0: never rotated. 1: nodes receive the new secret. 2: they use it. 3: they reject the old."""
 
     waits_for: dict[str, str]
-    """The nodes that are not known to have taken this step, each with a sentence or ""."""
+    """The nodes that have not confirmed the current step, each with a reason or ""."""
 
     without: tuple[str, ...]
 
     configured: list[str]
-    """The nodes that have a secret in their settings, which no change reaches."""
+    """The nodes whose configuration contains a secret. A rotation does not update it there."""
 
     next_ca: str | None
-    """The authority for clients that belongs to the present secret, in PEM, while nodes still show
-    certificates of an earlier one."""
+    """The CA certificate (PEM) derived from the current secret. Set while nodes still present
+    certificates from an earlier CA to clients."""
 
     is_withheld: bool = False
     """True if the new secret is withheld from the nodes in `without`. Release 0.4 cannot do so."""
@@ -61,21 +61,21 @@ class SecretApi:
     @app.route("/v1/secret", methods=["GET"])
     @describe("Cluster", answers={200: _SecretState})
     async def get_secret_change(self, request: Request) -> Answer:
-        """Get the state of the latest change of the cluster's secret."""
+        """Get the state of the latest rotation of the cluster secret."""
         read_query(request, NO_PARAMETERS)
         return await self._describe()
 
     @app.route("/v1/secret/rotate", methods=["POST"])
     @describe("Cluster", body=_SecretRotation, answers={200: _SecretState}, errors=(_NOT_CHANGED,))
     async def rotate_secret(self, request: Request) -> Answer:
-        """Begin to change the cluster's secret, unless a change is under way. Nodes finish it."""
+        """Start rotating the cluster secret in the background, unless a rotation is running."""
         await self.changes.begin((await read_json(request, _SecretRotation)).without)
         return await self._describe()
 
     @app.route("/v1/secret/ca", methods=["DELETE"])
     @describe("Cluster", answers={200: _SecretState}, errors=(_NOT_CHANGED,))
     async def drop_former_ca(self, request: Request) -> Answer:
-        """Give up the authority of a former secret. Clients must trust `next_ca` by now."""
+        """Retire the CA of an earlier secret. Clients must already trust `next_ca`."""
         read_query(request, NO_PARAMETERS)
         await self.changes.drop_authority()
         return await self._describe()
@@ -87,7 +87,7 @@ class SecretApi:
         without = self.changes.excluded_from(change)
         replies = await self.changes.ask_all(without)
         waits_for = {
-            host_of(name): "It does not answer." if reply is None else reply.obstacle
+            host_of(name): "It does not respond." if reply is None else reply.obstacle
             for name, reply in replies.items()
             if reply is None or not change.is_taken(reply.fingerprints)
         }

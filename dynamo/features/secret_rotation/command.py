@@ -17,12 +17,12 @@ from dynamo.text.phrases import names, printable
 Json = Mapping[str, Any]
 
 POLL_S = 0.25
-_STEPS = {1: "learn the new secret", 2: "use it", 3: "refuse the old secret"}
+_STEPS = {1: "receive the new secret", 2: "use it", 3: "reject the old secret"}
 
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Change the secret that the nodes share."""
+    """Rotate the cluster secret."""
 
 
 @command.command("rotate")
@@ -30,22 +30,22 @@ def command() -> None:
     "--without",
     multiple=True,
     metavar="NODE",
-    help="Withhold the new secret from this node, which is down. To return, it needs it by hand.",
+    help="Exclude this down node. It can rejoin only after you install the new secret on it.",
 )
 @click.option("--timeout", type=SECONDS, default=60.0, help="Seconds to wait.  [default: 60]")
 @with_yes
 @with_cluster
 def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool) -> None:
-    """Give all nodes a new random secret, while they serve. Clients notice nothing.
+    """Replace the cluster secret on all nodes, without downtime.
 
-    The nodes finish the change by themselves, also if this command is interrupted. While they have
-    not, the command only waits for them.
+    The nodes complete the rotation even if this command is interrupted. If a rotation is already
+    running, the command waits for it.
     """
     client = session.client()
     if client.ask("GET", "/v1/secret").json()["step"] in (0, 3):
         confirm(
-            "Change the cluster's secret? Each node then has the new one in its data directory, "
-            "beside the encrypted files, and new nodes need it.",
+            "Rotate the cluster secret? Each node will store the new one in its data directory, "
+            "next to the encrypted files. New nodes will need it to join.",
             yes,
         )
     # A second try could begin a second change.
@@ -71,14 +71,14 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
 
 
 def _explain_wait(state: Json) -> str:
-    waits = (f"It waits for {node}. {why}".strip() for node, why in state["waits_for"].items())
+    waits = (f"Waiting for {node}. {why}".strip() for node, why in state["waits_for"].items())
     text = printable(
-        " ".join(["The change has not ended, and the old secret still counts.", *waits])
+        " ".join(["The rotation is incomplete, and the old secret is still valid.", *waits])
     )
     if state["step"] == 3:
-        return f"{text} Each node ends it by itself, as soon as it can."
+        return f"{text} Each node will complete the rotation automatically."
     return (
-        f"{text} The nodes go on by themselves. To exclude one that stays down:  "
+        f"{text} The rotation continues in the background. To exclude a node that stays down:  "
         "dynamo secret rotate --without NODE"
     )
 
@@ -90,19 +90,20 @@ def _explain_end(state: Json) -> str:
     ]
     if state["configured"]:
         lines.append(
-            f"Put it into the settings of {printable(names(state['configured']))} too. That needs "
-            "no restart, but with an empty data directory and the old secret, a node cannot join."
+            f"Also update the configuration of {printable(names(state['configured']))}. No "
+            "restart is needed, but a node with an empty data directory cannot join with the old "
+            "secret."
         )
     if state["without"]:
         lines.append(
-            f"Before {printable(names(state['without']))} can come back, put it there in the place "
-            "of the old one: into secrets/cluster, or into the settings."
+            f"Before {printable(names(state['without']))} can rejoin, replace the old secret "
+            "there, in secrets/cluster or in the configuration."
         )
     if state["next_ca"]:
         lines.append(
-            "Clients keep their ca.pem. If the old secret has leaked, its holder can still pose as "
-            "a node to them. Then give them the new secrets/ca.pem, and run "
-            "`dynamo secret drop-ca`."
+            "Clients can keep their ca.pem. However, anyone with the old secret can still "
+            "impersonate a node to them. If it has leaked, distribute the new secrets/ca.pem and "
+            "run `dynamo secret drop-ca`."
         )
     return "\n".join(lines)
 
@@ -111,17 +112,17 @@ def _explain_end(state: Json) -> str:
 @with_yes
 @with_cluster
 def drop_ca(session: Session, yes: bool) -> None:
-    """Give up the certificate authority of a former secret, and print that of the present one.
+    """Retire the CA of an earlier secret, and print the current CA.
 
-    First give all clients secrets/ca.pem from after the rotation, which has both. Afterwards give
-    them this file once more, so that they no longer trust the old authority.
+    First give all clients the secrets/ca.pem written by the rotation, which contains both CAs.
+    Afterwards distribute the file again, so that clients stop trusting the old CA.
     """
     client = session.client()
     ca = client.ask("GET", "/v1/secret").json()["next_ca"]
     if ca is None:
-        click.echo("The nodes show no certificates of a former secret.", err=True)
+        click.echo("There is no earlier CA to retire.", err=True)
         return
-    confirm("Clients with a ca.pem from before the rotation will be locked out. Go on?", yes)
+    confirm("Clients with a ca.pem from before the rotation will be locked out. Continue?", yes)
     stored = read_login()
     is_own = bool(stored.ca) and stored.ca == session.login.ca
     if is_own:  # Whatever becomes of the request, the login works.
@@ -130,4 +131,4 @@ def drop_ca(session: Session, yes: bool) -> None:
     if is_own:
         store_login(stored._replace(ca=ca))
     click.echo(ca, nl=False)
-    click.echo("This is secrets/ca.pem now." + " Your login has it." * is_own, err=True)
+    click.echo("This is the new secrets/ca.pem." + " Your login was updated." * is_own, err=True)

@@ -36,9 +36,9 @@ class OwnSecrets:
         if not self._cluster.secrets:
             return "It has no secret. `dynamo expand` gives the cluster one."
         if self._cluster.accepts_open:
-            return "It still accepts nodes without a secret. Take null out of cluster.secret."
+            return "It still accepts nodes without a secret. Remove null from cluster.secret."
         if self._cluster.tls.ca is not None and self._cluster.tls.cert is None:
-            return "It has cluster.tls.ca, but no certificate of yours yet. Finish that change."
+            return "It has cluster.tls.ca but no cluster.tls.cert. Finish the TLS migration first."
         return ""
 
     @property

@@ -139,7 +139,7 @@ class SecretChanges:
         before = _read(await self._buckets.latest(SECRET_CHANGE))
         if before is not None:
             if before.step != DROP:
-                raise _refusal("The secret is being changed. Wait until that has ended.")
+                raise _refusal("A secret rotation is in progress. Wait until it has finished.")
             await self._replace(before, replace(before, sealed_for_clients=b"", sealed_linked=()))
 
     async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
@@ -169,9 +169,9 @@ class SecretChanges:
         replies = await self.ask_all(without)
         if silent := sorted({host_of(name) for name, reply in replies.items() if reply is None}):
             raise _refusal(
-                f"There is no answer from {spoken_names(silent)}, so nothing was changed. Try "
+                f"There is no response from {spoken_names(silent)}, so nothing was changed. Try "
                 "again when all nodes are up. If `dynamo status` shows one as down, you can "
-                "exclude it with --without NODE. It then needs the new secret by hand."
+                "exclude it with --without NODE, and install the new secret on it later."
             )
         own = self.own.describe()
         for name, reply in replies.items():
@@ -187,7 +187,7 @@ class SecretChanges:
     async def _replace(self, before: SecretChange | None, after: SecretChange) -> None:
         """Store a change in the place of `before`. Raise `NotReady` if that is not the latest."""
         content = msgspec.msgpack.encode(after)
-        raced = NotReady("Another request changes the secret at this moment. Try again.")
+        raced = NotReady("Another request is rotating the secret. Try again.")
 
         def edit(present: bytes) -> bytes:
             if _change.decode(present) not in (before, after):
@@ -244,7 +244,7 @@ class SecretChanges:
         if wanted != before:
             self.own.take(wanted)
             if change.step == DROP and wanted.secrets != before.secrets:
-                log.info("The cluster has a new secret, and this node refuses the old one now.")
+                log.info("The cluster has a new secret, and this node now rejects the old one.")
 
     async def _lead(self, change: SecretChange) -> None:
         members = self._members(self.excluded_from(change))
@@ -301,18 +301,19 @@ class SecretChanges:
                 "secret_changes",
                 "warn" if self.own.fault else "note",
                 node if self.own.fault else "cluster",
-                f"The cluster's secret is being changed. {self.own.fault}".strip(),
+                f"The cluster secret is being rotated. {self.own.fault}".strip(),
                 "The old secret stays valid until all nodes have the new one.",
-                (Remedy("This says which nodes it waits for.", "dynamo secret rotate"),),
+                (Remedy("Show which nodes are pending.", "dynamo secret rotate"),),
             )
         elif self.own.is_configured_former:
             yield Problem(
                 "former_secret",
                 "note",
                 node,
-                f"The settings of {node} have a secret that the cluster has given up.",
-                "It has the new one in its data directory. With an empty one, it could not join.",
-                (Remedy("Put the secret from secrets/cluster there. That needs no restart."),),
+                f"The configuration of {node} contains a retired cluster secret.",
+                "The node uses the new secret from its data directory, and could not rejoin if "
+                "that directory were lost.",
+                (Remedy("Replace it with the one in secrets/cluster. No restart is needed."),),
             )
 
 

@@ -29,11 +29,11 @@ class _FileTags(msgspec.Struct, forbid_unknown_fields=True):
     """The tags of a file."""
 
     tags: dict[str, str]
-    """At most 10 values by their keys."""
+    """Up to 10 key-value pairs."""
 
     seen: str | None = None
-    """Stands for this content with these tags. Send it back, and the change is refused if somebody
-    has changed either since."""
+    """A token for the current content and tags. If you send it with a PUT, the request fails if
+    either has changed."""
 
 
 @attrs.define(eq=False)
@@ -71,11 +71,11 @@ class FileTagsApi:
         "Files",
         needs="PutObjectTagging",
         body=_FileTags,
-        answers={204: Returned(None, "The file has these tags, and no others.")},
+        answers={204: Returned(None, "The tags were replaced.")},
         errors=(NoSuchFile, ConcurrentVersions, InvalidTags, PreconditionFailed),
     )
     async def put_tags(self, request: Request, bucket: str, key: str) -> Answer:
-        """Replace the tags of a file. Its content and its time stay."""
+        """Replace the tags of a file, keeping its content and modification time."""
         name, path = decode_bucket(bucket), decode_key(key)
         wanted = await read_json(request, _FileTags, BODY_BYTES_MAX)
         text = encode_tags(wanted.tags.items())
@@ -84,7 +84,7 @@ class FileTagsApi:
             self.authorize(request, name, path, version, text)
             if wanted.seen not in (None, _seen(version)):
                 raise PreconditionFailed(
-                    "Somebody has changed the file or its tags meanwhile. Look at them again."
+                    "The file or its tags have changed since you read them. Reload and try again."
                 )
             return {TAGS: text}
 

@@ -26,7 +26,7 @@ _RESERVED = "aws:"
 
 
 class InvalidTags(CallersFault):
-    """Tags that break a rule."""
+    """The tags are malformed or exceed a limit."""
 
     code = "invalid_tags"
 
@@ -41,13 +41,13 @@ def encode_tags(tags: Iterable[tuple[str, str]], most: int = OBJECT_TAGS_MAX) ->
     for name, value in pairs:
         if not 0 < len(name) <= _NAME_MAX or not _is_allowed(name) or name.startswith(_RESERVED):
             raise InvalidTags(
-                f"The key of a tag has 1 to {_NAME_MAX} letters, digits, spaces and signs out of "
-                "_.:/=+-@, and does not begin with aws:."
+                f"A tag key must have 1 to {_NAME_MAX} letters, digits, spaces or the characters "
+                "_.:/=+-@, and must not begin with aws:."
             )
         if len(value) > _VALUE_MAX or not _is_allowed(value):
             raise InvalidTags(
-                f"The value of a tag has at most {_VALUE_MAX} letters, digits, spaces and signs "
-                "out of _.:/=+-@."
+                f"A tag value can have at most {_VALUE_MAX} letters, digits, spaces or the "
+                "characters _.:/=+-@."
             )
     return urlencode(pairs)
 

@@ -27,19 +27,19 @@ PATIENCE_S = 2.0
 
 _PARAMETERS: Named = {
     **FILE_AND_KEY,
-    "slower": about(float, "Only requests that have taken so many seconds.", ge=0, lt=10**9),
+    "slower": about(float, "Minimum request duration, in seconds.", ge=0, lt=10**9),
     "past": about(
-        float, "Seconds in which requests may have ended. By default 600.", ge=0, lt=10**9
+        float, "How many seconds to look back for completed requests. Default: 600.", ge=0, lt=10**9
     ),
 }
 
 
 class _Trace(msgspec.Struct):
-    """Requests of clients, the oldest first."""
+    """Client requests, oldest first."""
 
     requests: list[TracedRequest]
     cut: bool
-    """True if there were more. The slowest of each node are here."""
+    """True if the list was truncated to the slowest requests of each node."""
 
     silent: list[SilentNode]
 
@@ -55,9 +55,9 @@ class TraceApi:
     @app.route("/v1/trace", methods=["GET"])
     @describe("Cluster", query=_PARAMETERS, answers={200: _Trace})
     async def trace_requests(self, request: Request) -> Answer:
-        """List the running requests of all nodes and the last slow ones, with their times.
+        """List the running and recent slow requests of all nodes, with a latency breakdown.
 
-        For the next 10 seconds the nodes also keep the quick ones. So ask again to see all.
+        For the next 10 seconds the nodes also record fast requests, so poll to see every request.
         """
         given, view = read_query(request, _PARAMETERS), self.coordinator.view
         wanted = TraceFilter(read_file(given), given.get("key", ""), _seconds(given, "slower", 0.0))

@@ -29,20 +29,18 @@ Json = Mapping[str, Any]
 
 @click.command()
 @click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
-@click.option("--key", metavar="KEY", help="Only this access key, by its id or name.")
-@click.option(
-    "--slower", type=SECONDS, metavar="TIME", help="Only what takes longer, such as 100ms."
-)
-@click.option("--once", is_flag=True, help="Only show what runs now, and the last slow requests.")
+@click.option("--key", metavar="KEY", help="Filter by access key ID or name.")
+@click.option("--slower", type=SECONDS, metavar="TIME", help="Minimum duration, such as 100ms.")
+@click.option("--once", is_flag=True, help="Show running and recent slow requests, then exit.")
 @with_cluster
 def command(
     session: Session, path: str | None, key: str | None, slower: float | None, once: bool
 ) -> None:
-    """Show the requests of all nodes, and where each spends its time.
+    """Show live requests on all nodes, with a latency breakdown.
 
-    It begins with those that run and the slow ones of the last ten minutes, and goes on until you
-    press Ctrl-C. The time goes to the client, the disk of the node that took the request, another
-    node, a wait for memory, or work. With --json, each request is a document on a line of its own.
+    Starts with running requests and the slow ones of the last ten minutes, and continues until you
+    press Ctrl-C. Time is attributed to the client, the coordinator's disk, another node, waiting
+    for memory, or other work. --json prints one JSON object per line.
     """
     client, timing, printer = session.client(), session.timing, _Printer(session)
     place = None if path is None else read_path(path)
@@ -52,11 +50,11 @@ def command(
         asked_at = timing.now()
         answer = client.ask("GET", "/v1/trace", query, accept=(404,))
         if answer.status == 404:
-            raise Failure("This node runs an older release. Ask a newer one.", NOT_THERE)
+            raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
         trace = answer.json()
         if "past" not in query and not trace["requests"]:
-            waits = "" if once else " Waiting for some; Ctrl-C ends it."
-            click.echo(f"No such request runs, and none was slow lately.{waits}", err=True)
+            waits = "" if once else " Waiting for requests; press Ctrl-C to stop."
+            click.echo(f"No running or recent slow requests match.{waits}", err=True)
         printer.show(trace, is_first="past" not in query)
         if once:
             return
@@ -87,7 +85,7 @@ class _Printer:
             self._shown[name] = before.get(name, 0.0)
         remarks = {f"The requests of {s['node']} are missing: {s['why']}." for s in trace["silent"]}
         if trace["cut"]:
-            remarks.add("There are too many requests, so the quickest are left out. Try --slower.")
+            remarks.add("There are too many requests, so the fastest are omitted. Try --slower.")
         for remark in sorted(remarks - self._remarks):
             click.echo(printable(remark), err=True)
         self._remarks = remarks

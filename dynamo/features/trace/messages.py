@@ -9,14 +9,15 @@ from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
 
 
 class TracedRequest(msgspec.Struct, frozen=True):
-    """A request of a client that runs, or has ended a moment ago."""
+    """A running or recently completed client request."""
 
     node: str
-    """The process that has taken it."""
+    """The process that received the request."""
 
     began: str
     number: int
-    """With `node` it names the request: its beginning in microseconds of a clock of that node."""
+    """The start time in microseconds on the node's clock. With `node`, it identifies the
+    request."""
 
     key: str
     """The id of the access key, `nobody`, or `everybody` if `access` is open."""
@@ -24,19 +25,19 @@ class TracedRequest(msgspec.Struct, frozen=True):
     name: str
     address: str
     operation: str
-    """S3's name for it, or the method."""
+    """The S3 operation name, or the HTTP method."""
 
     file: str
     status: int | None
-    """None while it runs, and 0 if the client has left."""
+    """The HTTP status. None while the request is running, 0 if the client disconnected."""
 
     seconds: float
     spent: dict[str, float]
-    """The seconds by place: `client`, `disk` for that of `node`, `node NAME` for the answer of
-    another one, `memory`, and `work` for the rest."""
+    """Seconds spent waiting for `client`, the local `disk`, another `node NAME` or `memory`. The
+    remainder is `work`."""
 
     waits_for: str | None
-    """The place at which it is now, None if it has ended."""
+    """What the request is waiting for, as a key of `spent`. None if it has completed."""
 
 
 class TraceFilter(msgspec.Struct, frozen=True):

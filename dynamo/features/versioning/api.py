@@ -33,7 +33,7 @@ PAGE = 1000
 """Versions on a page, at most."""
 
 _STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
-_NEXT_PAGE: Named = {"start_after": about(str, "`next` of the last page.")}
+_NEXT_PAGE: Named = {"start_after": about(str, "The `next` value of the previous page.")}
 _OF_VERSIONS: Named = {**_NEXT_PAGE, **PAGE_LIMIT}
 _OF_DELETED: Named = {"prefix": about(str, "The folder, such as `photos/`."), **_NEXT_PAGE}
 
@@ -48,7 +48,7 @@ class _Version(msgspec.Struct):
     size: int | None
     etag: str | None
     author: Author | None
-    """None if that is not known."""
+    """Who wrote the version, or None if unknown."""
 
 
 class _VersionPage(msgspec.Struct):

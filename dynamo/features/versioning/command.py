@@ -21,10 +21,10 @@ from dynamo.text.phrases import MISSING, author_words, moment, printable, size
 @click.argument("file", type=STORED_PATH, metavar="BUCKET/FILE")
 @with_cluster
 def command(session: Session, file: str) -> None:
-    """List the versions of a file, or what was deleted in a folder/.
+    """List a file's versions, or the deleted files under a prefix/.
 
-    The newest version comes first. `dynamo restore` brings one back, and `dynamo cp --version`
-    fetches one.
+    The newest version comes first. Restore one with `dynamo restore`, or download it with `dynamo
+    cp --version`.
     """
     place, client = read_path(file), session.client()
     bucket = f"/v1/buckets/{quoted(place.bucket)}"
@@ -82,7 +82,7 @@ def _pages(client: NodeClient, path: str, query: dict[str, str]) -> Iterator[Nod
 def _not_found(client: NodeClient, answer: NodeAnswer) -> Failure:
     if b'"no_such_file"' not in answer.body:
         return client.failure(answer)
-    advice = "For what was deleted in a folder, end its name with a slash."
+    advice = "To list the deleted files in a folder, end its name with a slash."
     return Failure(f"There is no such file, and no old version is kept. {advice}", NOT_THERE)
 
 
@@ -105,4 +105,4 @@ def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
         named = [(f"{folder.bucket}/{key}", *rest) for key, *rest in rows]
         print_table(("NAME", "DELETED", "BY"), named)
     else:
-        click.echo(f"No deleted file is kept directly in {folder}.", err=True)
+        click.echo(f"There are no restorable files directly in {folder}.", err=True)

@@ -23,15 +23,15 @@ from dynamo.kernel.model.record import Record, Version
 
 
 class ConcurrentVersions(CallersFault):
-    """A change of a file's tags or rights while the file has several concurrent versions."""
+    """The tags or ACL of a file cannot be changed while it has siblings."""
 
     code = "concurrent_versions"
     http_status = 409
 
     def __init__(self, bucket: str, key: str, count: int) -> None:
         super().__init__(
-            f"{key!r} in bucket {bucket!r} has {count} concurrent versions. Write the file anew "
-            "first, which replaces them."
+            f"{key!r} in bucket {bucket!r} has {count} siblings. Resolve them first by "
+            "overwriting the file."
         )
 
 

@@ -24,18 +24,18 @@ _OF_ADDRESSES = "/:?#[]@!$&'()*+,;=%"
 
 
 class Redirect(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A place to send visitors to. What it leaves out stays as it is in the request."""
+    """A redirect target. Omitted parts are taken from the request."""
 
     host: str = ""
     protocol: str = ""
     key: str | None = None
     prefix: str | None = None
-    """Takes the place of the rule's prefix."""
+    """Replaces the prefix that the rule matched."""
     status: int | None = None
 
 
 class RedirectRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A redirect of the keys that begin with `prefix`, or only of those that fail with `error`."""
+    """Redirects keys that begin with `prefix`. If `error` is set, only on that HTTP status."""
 
     redirect: Redirect
     prefix: str | None = None
@@ -43,15 +43,15 @@ class RedirectRule(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Website(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The site of a bucket. It has an `index`, or it has `moved`."""
+    """A bucket's website configuration. Either `index` or `moved` is set."""
 
     index: str = ""
-    """The name of the page that stands for its folder."""
+    """The index document, served for paths that end in a slash."""
     error: str = ""
-    """The key of the page for what is missing or forbidden."""
+    """The error document, served with 403 and 404 responses."""
     rules: tuple[RedirectRule, ...] = ()
     moved: Redirect | None = None
-    """The place of the whole site."""
+    """The target to which all requests are redirected."""
 
 
 class VisitedUrl(msgspec.Struct, frozen=True):
@@ -66,7 +66,9 @@ class VisitedUrl(msgspec.Struct, frozen=True):
 def check_pages(index: str, error: str) -> None:
     """Raise `BadRequest` if a site cannot have pages with these names."""
     if not index or "/" in index:
-        raise BadRequest("bad_settings", "The index page is a name without a slash: index.html.")
+        raise BadRequest(
+            "bad_settings", "The index page must be a name without a slash, such as index.html."
+        )
     check_key(index)
     check_key(error or index)
 

@@ -36,7 +36,7 @@ operations = Operations()
 async def get(store: S3Store, call: S3Call) -> Answer:
     site = decode_site(read_configuration(call, WEBSITE))
     if site is None:
-        raise S3Error(404, "NoSuchWebsiteConfiguration", "The bucket is no web site.")
+        raise S3Error(404, "NoSuchWebsiteConfiguration", "The bucket has no website configuration.")
     return xml_answer(
         "WebsiteConfiguration",
         (
@@ -66,7 +66,7 @@ def _read_site(root: ElementTree.Element) -> Website:
     if (everything := root.find(_ALL)) is not None:
         moved = _read_redirect(everything)
         if len(root) > 1 or not moved.host:
-            raise invalid_argument(f"{_ALL} needs a HostName, and nothing can stand beside it.")
+            raise invalid_argument(f"{_ALL} needs a HostName, and must be the only element.")
         return Website(moved=moved)
     index, error = _page(root, "IndexDocument", "Suffix"), _page(root, "ErrorDocument", "Key")
     check_pages(index, error)
@@ -104,7 +104,7 @@ def _read_redirect(target: ElementTree.Element) -> Redirect:
     if host and (not _HOST.fullmatch(host) or "://" in host):
         raise invalid_argument("A HostName looks like example.com, without a protocol.")
     if protocol not in ("", "http", "https"):
-        raise invalid_request("The Protocol is http or https.")
+        raise invalid_request("The Protocol must be http or https.")
     statuses = ", ".join(map(str, REDIRECT_STATUSES))
     return Redirect(
         host,
@@ -122,7 +122,7 @@ def _read_status(
     if text is None:
         return None
     if not re.fullmatch(r"\s*[0-9]{3}\s*", text) or int(text) not in allowed:
-        raise invalid_request(f"{name} is {in_words}.")
+        raise invalid_request(f"{name} must be {in_words}.")
     return int(text)
 
 

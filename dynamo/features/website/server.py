@@ -36,7 +36,7 @@ from dynamo.rest.object_response import (
 
 _HTML = (b"Content-Type", b"text/html; charset=utf-8")
 _EXPLANATIONS = {
-    403: "This page is not public. The owner of the site can open its bucket to everybody.",
+    403: "This page is not public. The site's owner can enable public access to its bucket.",
     404: "This site has no such page.",
     503: "Try again in a moment.",
 }

@@ -34,22 +34,22 @@ LINK_S = 300
 
 _Names = Annotated[list[str], msgspec.Meta(min_length=1, max_length=NAMES_MAX)]
 _FOLDER: Named = {"prefix": about(str, "The folder, such as `2026/`. By default the whole bucket.")}
-_ZIP = Returned({"application/zip": Binary}, "The zip file. It comes in chunks.")
+_ZIP = Returned({"application/zip": Binary}, "The zip file, with chunked transfer encoding.")
 
 log = make_logger()
 
 
 class _ZipChoice(msgspec.Struct):
     names: str = ""
-    """A list in JSON of the names behind the prefix, such as `["a.txt", "may/"]`. One that ends in
-    a slash is a folder. By default all."""
+    """A JSON list of names relative to the prefix, such as `["a.txt", "may/"]`. A trailing slash
+    selects a folder. By default, everything is included."""
 
 
 class _ZipLink(msgspec.Struct):
-    """A link for a browser's form, which cannot send a credential."""
+    """A presigned URL for an HTML form, which cannot send credentials."""
 
     url: str
-    """The path and the query to which the form is sent, within five minutes."""
+    """The path and query to submit the form to. Valid for five minutes."""
 
 
 @attrs.define(eq=False)
@@ -67,8 +67,8 @@ class ZipsApi:
     async def zip_folder(self, request: Request, bucket: str) -> None:
         """Download a folder as a zip file.
 
-        If files are left out or renamed, `NOTES.txt` in it names them. After a failure the
-        connection is broken off.
+        Omitted and renamed files are listed in the archive's `NOTES.txt`. If an error occurs during
+        the download, the connection is aborted.
         """
         await self._send(request, decode_bucket(bucket), _read_prefix(request), None)
 
@@ -82,7 +82,7 @@ class ZipsApi:
         errors=(NoSuchFile,),
     )
     async def zip_files(self, request: Request, bucket: str) -> None:
-        """Download some files and folders of a folder as a zip file."""
+        """Download selected files and subfolders as a zip file."""
         prefix = _read_prefix(request)
         names = _read_names(await read_small(request, FORM_BYTES_MAX), prefix)
         await self._send(request, decode_bucket(bucket), prefix, names)
@@ -90,7 +90,7 @@ class ZipsApi:
     @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
     @describe("Files", needs="list", query=_FOLDER, answers={200: _ZipLink})
     async def get_zip_link(self, request: Request, bucket: str) -> Answer:
-        """Get a link for the POST of a folder's zip file, signed with the client's access key."""
+        """Get a presigned URL for downloading a zip file with POST."""
         name, access = decode_bucket(bucket), access_of(request)
         await self.coordinator.find_bucket(name)
         path = f"/v1/buckets/{encode_segment(name)}/zip"
@@ -112,7 +112,7 @@ class ZipsApi:
             await response.end()
             return
         if self._running >= ZIPS_MAX:
-            raise Overloaded("table of zip files")
+            raise Overloaded("pool of zip downloads")
         zipper = Zipper(self.coordinator, response, bucket, prefix)
         self._running += 1
         try:
@@ -120,7 +120,7 @@ class ZipsApi:
         except DynamoError as error:
             if request.startedWriting:  # The client cannot be told why.
                 log.warn(
-                    "The download of a zip file was broken off at {file!r}. {reason}",
+                    "A zip download was aborted at {file!r}. {reason}",
                     file=f"{bucket}/{zipper.key}",
                     reason=str(error),
                 )

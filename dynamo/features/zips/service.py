@@ -140,13 +140,13 @@ class Zipper:
             if not self._access.is_allowed("GetObject", self._bucket, key, stored_rights(version)):
                 await self._note(f"Left out, because you may not read it: {name!r}")
             elif key_kind(version) == "customer":
-                await self._note(f"Left out, because only its owner has its key: {name!r}")
+                await self._note(f"Left out, because it needs a customer key (SSE-C): {name!r}")
             else:
                 sibling = "" if version is versions[0] else version.id
                 path = self._paths.path_of(name, is_empty=not version.size, sibling=sibling)
                 await self._add_content(found, version, path)
                 if sibling:
-                    await self._note(f"A concurrent version of {name!r} is in {path!r}")
+                    await self._note(f"A sibling of {name!r} is in {path!r}")
                 elif path != name:
                     await self._note(f"Renamed, so that it can be unpacked: {name!r} is {path!r}")
 
@@ -162,7 +162,7 @@ class Zipper:
                     await response.write(header + entry.pack(piece))
                     header = b""
         if entry.read != version.size:
-            raise QuorumNotMet("read", 0, 1, "the bytes found are not as many as the file has")
+            raise QuorumNotMet("read", 0, 1, "the data read does not match the file's size")
         await response.write(header)
         await self._end_entry(entry)
 

@@ -34,7 +34,7 @@ class SpooledBytes:
             slot = None if self.spool is None else await self.spool.put([block])
             self._blocks.append(slot or block)
             if sum(isinstance(each, bytes) for each in self._blocks) > IN_MEMORY_MAX:
-                raise Overloaded("room for temporary files")
+                raise Overloaded("space for temporary files")
         self._rest += data
         self.size += len(data)
 

@@ -72,7 +72,7 @@ class FileDownload:
         has_head=True,
     )
     async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
-        """Download a file. Of siblings this is the newest, and the context spares the others."""
+        """Download a file. With siblings, return the newest; its context excludes the others."""
         name = decode_bucket(bucket)
         path = decode_key(key)
         refuse_query(request)

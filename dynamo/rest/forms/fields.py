@@ -22,11 +22,11 @@ MULTIPART = "multipart/form-data"
 
 
 class Success(msgspec.Struct):
-    """The change is made."""
+    """The request succeeded."""
 
     status: Literal["Success"]
     node: str
-    """The node that did the request."""
+    """The node that coordinated the request."""
 
 
 def either_form(fields: type) -> dict[str, type]:

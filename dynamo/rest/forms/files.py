@@ -48,7 +48,7 @@ class _FileForm(msgspec.Struct):
 
 class _DeleteForm(_FileForm):
     context: str = ""
-    """The context from `/read/file/`. Versions that this read has not seen stay."""
+    """The causal context from `/read/file/`. Writes that the read did not see are kept."""
 
 
 class _CreateForm(_FileForm):
@@ -65,24 +65,24 @@ class _Written(Success):
     """The file is stored."""
 
     vector_clocks: dict[str, dict[str, int]]
-    """The vector clock of the file on each node that had answered by then."""
+    """The file's vector clock on each replica that responded."""
 
 
 class _FoundFile(Success):
     """The file exists."""
 
     url: str
-    """The path of its content, or of the newest sibling."""
+    """The download path of the file, or of its newest sibling."""
 
     context: str
-    """Send this with an update or a delete, to replace just what you have read."""
+    """The causal context. Send it with an update or delete to replace only what you have read."""
 
     vector_clocks: dict[str, dict[str, int]]
-    """The vector clock of the file on each node that had answered by then."""
+    """The file's vector clock on each replica that responded."""
 
     siblings: list[LinkedSibling] | msgspec.UnsetType = msgspec.UNSET
-    """All concurrent versions, newest first, if there are several. `context` covers them all, so
-    merge their contents before an update."""
+    """All siblings, newest first, if there are several. `context` covers them all, so merge their
+    contents before an update."""
 
 
 @attrs.define(eq=False)

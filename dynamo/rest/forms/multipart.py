@@ -258,6 +258,6 @@ def _fields_of(segment: MultipartSegment) -> dict[bytes, bytes]:
 def _bad() -> BadRequest:
     return BadRequest(
         "bad_form",
-        "The form is not valid multipart. It may be cut off, or have another boundary than its "
-        "Content-Type says. Let the client set that header itself, as `curl -F` does.",
+        "The form is not valid multipart. It may be truncated, or its boundary may not match its "
+        "Content-Type. Let the client set that header itself, as `curl -F` does.",
     )

@@ -32,7 +32,7 @@ class StatusForm:
         answers={200: Returned(_MEMBERS, "The state of each node, by name.")},
     )
     async def get_status(self, request: Request) -> Answer:
-        """List the nodes, and say which are up."""
+        """List the nodes and whether they are up."""
         members = {member.name: member.liveness for member in self.view.members()}
         up = {host_of(name) for name in members if members[name] in ("alive", "suspect")}
         return answer({host: "Live" if host in up else "Down" for host in by_host(members)})

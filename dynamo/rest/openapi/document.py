@@ -28,26 +28,26 @@ from dynamo.rest.object_response import UNTYPED
 from dynamo.rest.openapi.schemas import Schemas, for_clients
 from dynamo.rest.parameters import BucketName, FileName
 
-INTRODUCTION = """A leaderless object store. Every node serves all of this, so ask any of them.
+INTRODUCTION = """A leaderless object store. Every node serves the whole API.
 
-Files can be stored with HTML forms, or under `/v1`, which also has concurrent versions, quorums,
-conditions and listings. S3 has a port of its own, and is not described here.
+Files can be stored with HTML forms, or under `/v1`, which also supports siblings, quorums,
+conditions and listings. The S3 API uses a separate port, and is not described here.
 
-Each path that takes GET also takes HEAD. Answers may get more fields in later releases.
+Every GET route also accepts HEAD. Responses may gain fields in later releases.
 `docs/reference/api.md` in the source explains contexts, quorums and conditions, with examples.
 """
 
 TAGS: dict[Tag, str] = {
-    "Forms": "Buckets and files by HTML forms, as `curl -F` sends them.",
+    "Forms": "Bucket and file operations as HTML forms, such as `curl -F` sends.",
     "Buckets": "Buckets, their properties and their settings.",
     "Files": "Store, read, list and delete files.",
     "Versions": "Old versions and deleted files, in buckets with versioning.",
-    "Changes": "The feed of a bucket, and the state of its webhooks and mirrors.",
-    "Mirrors": "Copies of a bucket in another store.",
-    "Backups": "The requests of `dynamo backup`. Their bodies are for that command alone.",
-    "Keys": "Access keys, their rights, and links that need no key.",
-    "Cluster": "Members, the ring, room and problems.",
-    "Node": "Health, metrics and background work of the node that answers.",
+    "Changes": "A bucket's change feed, and the status of its webhooks and mirrors.",
+    "Mirrors": "Replication of a bucket to another store.",
+    "Backups": "Routes used by `dynamo backup`. Their bodies are internal to that command.",
+    "Keys": "Access keys, permissions and presigned URLs.",
+    "Cluster": "Membership, the ring, capacity and problems.",
+    "Node": "Health, metrics and background tasks of this node.",
 }
 
 FILE_WRITES = ("create_file", "update_file", "put_object")
@@ -57,28 +57,28 @@ MoreErrors = Mapping[type[DynamoError], Sequence[str]]
 
 _OF_ALL = {
     400: "The request is not valid. `detail` says why.",
-    403: "The credential is missing or wrong, or does not allow this.",
+    403: "The credential is missing or invalid, or lacks the required permission.",
     414: "The path and the query are too long.",
-    421: "The node does not answer to this host name or port.",
+    421: "The node does not serve this host name or port.",
     431: "The headers are too long.",
     500: "The node had an unexpected error. Its log has the details.",
-    503: "Too few nodes answered, or this one is busy or not ready. Try again, or another node.",
-    507: "The disks have no room for this.",
+    503: "Too few nodes responded, or this node is busy or not ready. Retry, or use another node.",
+    507: "There is not enough free disk space.",
 }
 _OF_CHANGES = {
     408: "The body did not arrive in time.",
     413: "The body or the metadata are too large.",
-    415: "The body has a type or an encoding that is not taken here.",
-    501: "A header asks for something that this route does not do.",
+    415: "The body's media type or encoding is not supported.",
+    501: "A header requests a feature that this route does not support.",
 }
-_OF_BROWSERS = {401: "The access key is missing or wrong. A browser asks its user for one."}
+_OF_BROWSERS = {401: "The access key is missing or invalid. Browsers prompt for one."}
 _SHARED = _OF_ALL | _OF_CHANGES | _OF_BROWSERS
 """Errors that many routes have, by status."""
 
 _ERROR_HEADERS: dict[int, Named] = {
     401: {"WWW-Authenticate": about(str, "Asks for Basic credentials.")},
     416: {"Content-Range": about(str, "`bytes */SIZE`")},
-    503: {"Retry-After": about(int, "Seconds to wait before the next try.")},
+    503: {"Retry-After": about(int, "Seconds to wait before retrying.")},
 }
 _PATH = {"bucket": BucketName, "key": FileName}
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
@@ -150,7 +150,9 @@ class _Builder:
             operation = {
                 "operationId": name,
                 "tags": [route.tag],
-                "summary": "As GET, but only the headers." if method == "HEAD" else summary,
+                "summary": "Like GET, but returns only the headers."
+                if method == "HEAD"
+                else summary,
                 "description": "" if method == "HEAD" else more,
                 "parameters": list(self._parameters(rule, route)),
                 "requestBody": route.body and self._request_body(route.body),

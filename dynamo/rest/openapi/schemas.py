@@ -20,7 +20,10 @@ REFERENCE = "#/components/schemas/"
 _JSON_WORDS = {"None": "null", "True": "true", "False": "false"}
 _AS_TEXT = {
     "number": {"description": "The number in quotes.", "pattern": "[0-9]"},
-    "boolean": {"description": "A truth in quotes.", "pattern": "^(true|false|yes|no|on|off|1|0)$"},
+    "boolean": {
+        "description": "A boolean in quotes.",
+        "pattern": "^(true|false|yes|no|on|off|1|0)$",
+    },
     "unit": {"description": "A number with a unit, as in `10GB` or `7d`.", "pattern": "[0-9]"},
 }
 

@@ -28,33 +28,33 @@ from dynamo.rest.write_headers import refuse_body
 from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SIZE
 
-_PURGE: Named = {"purge": about(bool, "Free the data at once, so that it cannot be restored.")}
+_PURGE: Named = {"purge": about(bool, "Free the data immediately, so that it cannot be restored.")}
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
 
 class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
-    """The properties to change. Null asks for the default, and those that are left out stay."""
+    """The properties to change. Null resets one to its default; omitted ones are unchanged."""
 
     n: Copies | UnsetType | None = UNSET
-    """The copies of each file."""
+    """The replication factor."""
 
     r: Copies | Literal["quorum"] | UnsetType | None = UNSET
-    """The copies that must answer a read."""
+    """The read quorum: replicas that must respond to a read."""
 
     w: Copies | Literal["quorum"] | UnsetType | None = UNSET
-    """The copies that must confirm a write."""
+    """The write quorum: replicas that must acknowledge a write."""
 
     conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
-    """Of concurrent versions, keep all or only the newest."""
+    """Conflict resolution: keep concurrent writes as `siblings`, or last-write-wins (`latest`)."""
 
     quorum: Literal["sloppy", "strict"] | UnsetType | None = UNSET
-    """`strict` counts only owners, and no nodes in their place."""
+    """`strict` counts only the key's owners; `sloppy` also counts fallback nodes."""
 
     public: Literal["read", "list"] | UnsetType | None = UNSET
-    """The right that everybody has without a key. `list` includes `read`."""
+    """The permission granted to anonymous clients. `list` includes `read`."""
 
     max_bytes: _Bytes | UnsetType | None = UNSET
-    """The size from which the bucket takes no more files."""
+    """The bucket's quota in bytes."""
 
     def apply_to(self, present: BucketProperties) -> BucketProperties:
         """Return the properties with these changes. Raise `BadRequest` if they conflict."""
@@ -62,7 +62,7 @@ class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
         if has_versions(present) and self.conflicts == "siblings":
             raise BadRequest(
                 "bad_properties",
-                "The bucket keeps all versions of a file, so it can have no siblings.",
+                "A bucket with versioning cannot keep siblings.",
             )
         if self.conflicts is None:
             named["conflicts"] = "latest" if has_versions(present) else "siblings"
@@ -92,15 +92,15 @@ class _Bucket(msgspec.Struct):
 
 
 class _CountedBucket(_Bucket):
-    """A bucket with the number and the size of its files, which are null if nobody knows them."""
+    """A bucket with its file count and total size, which are null if unknown."""
 
     objects: int | None = None
     bytes: int | None = None
     exact: bool | None = None
-    """False if copies were missing or on their way when the files were counted."""
+    """False if the counts are estimates, because replicas were missing or being transferred."""
 
     versions: int | UnsetType = UNSET
-    """All versions and delete markers. Only in a bucket with versioning."""
+    """The number of versions and delete markers. Present only with versioning."""
 
 
 class _Buckets(msgspec.Struct):
@@ -133,13 +133,13 @@ class BucketsApi:
         headers=RETRY,
         body=_BucketChange,
         answers={
-            200: Returned(_Bucket, "The bucket was there, and is now like this.", COORDINATOR),
-            201: Returned(_Bucket, "The bucket is new.", COORDINATOR),
+            200: Returned(_Bucket, "The existing bucket was updated.", COORDINATOR),
+            201: Returned(_Bucket, "The bucket was created.", COORDINATOR),
         },
         errors=(TooManyBuckets, BucketExists, Replaced, SettingsFull),
     )
     async def put_bucket(self, request: Request, bucket: str) -> Answer:
-        """Create a bucket, or change the properties that the body names."""
+        """Create a bucket, or update the given properties."""
         name = decode_bucket(bucket)
         sent = await read_json(
             request, _BucketChange, code="bad_properties", what="bucket's properties"
@@ -178,7 +178,7 @@ class BucketsApi:
         needs="DeleteBucket",
         query=_PURGE,
         headers=RETRY,
-        answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
+        answers={204: Returned(None, "The bucket was deleted.", COORDINATOR)},
         errors=(Replaced,),
     )
     async def delete_bucket(self, request: Request, bucket: str) -> Answer:

@@ -62,7 +62,7 @@ from dynamo.rest.write_headers import (
 )
 
 _GET_PARAMETERS: Named = {
-    "version": about(str, "The id of one of several concurrent versions, or of an old version."),
+    "version": about(str, "The ID of a sibling or of an object version."),
     **READ_OPTIONS,
 }
 _WRITE_ERRORS = (Replaced, TooManyVersions, PreconditionFailed)
@@ -70,7 +70,7 @@ _VERSION: Named = {"X-Dynamo-Version": about(str, "The id of this version.")}
 
 
 class _StoredFile(msgspec.Struct):
-    """The version that a write has made."""
+    """The ID, size and ETag of the stored file."""
 
     id: str
     size: int
@@ -78,11 +78,11 @@ class _StoredFile(msgspec.Struct):
 
 
 class _Siblings(msgspec.Struct):
-    """The concurrent versions of a file, the newest first."""
+    """The siblings of a file, newest first."""
 
     versions: list[SiblingJson]
     context: str
-    """A write with this as its `X-Dynamo-Context` replaces all of them."""
+    """The causal context. A write that sends it as `X-Dynamo-Context` replaces all siblings."""
 
 
 @attrs.define(eq=False)
@@ -106,8 +106,8 @@ class FilesApi:
     async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
         """Store a file.
 
-        Without a context or a condition, it replaces the versions that the coordinating node knows.
-        The body may have any type. Content-Type and each `X-Dynamo-Meta-NAME` are stored with it.
+        Without a context or a precondition, the write replaces all siblings known to the
+        coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
         """
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
@@ -137,7 +137,7 @@ class FilesApi:
         needs="DeleteObject",
         query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **RETRY},
-        answers={204: Returned(None, "The file is gone, or was not there.", NODES)},
+        answers={204: Returned(None, "The file was deleted, or did not exist.", NODES)},
         errors=(NoSuchFile, *_WRITE_ERRORS),
     )
     async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
@@ -231,7 +231,7 @@ class FilesApi:
         version = next(iter(found.record.siblings()), None)
         rights_of(request).require_old(name, path, version)
         if version is None or is_delete_marker(version):
-            raise NoSuchVersion(f"The file has no version {wanted!r} with a content.")
+            raise NoSuchVersion(f"The version {wanted!r} does not exist, or is a delete marker.")
         headers = [(b"X-Dynamo-Version", header_value(wanted))]
         kind = version.content_type or UNTYPED
         return await serve_version(request, self.coordinator, found, version, kind, headers)
@@ -245,4 +245,4 @@ def _pick(live: tuple[Version, ...], wanted: str) -> Version:
     for version in live:
         if version.id == wanted:
             return version
-    raise NoSuchVersion(f"The file has no version {wanted!r}. It may have been replaced.")
+    raise NoSuchVersion(f"The file has no sibling {wanted!r}. It may have been replaced.")

@@ -29,25 +29,25 @@ LIST_LIMIT_MAX = 1000
 
 _LIST_PARAMETERS: Named = {
     **PREFIX,
-    "delimiter": about(str, "With `/`, the page has folders in place of the files in them."),
-    "start_after": about(str, "Only names behind this one. Give `next` of the last page."),
+    "delimiter": about(str, "Groups names into common prefixes. Use `/` to list folders."),
+    "start_after": about(str, "List names after this one. Pass `next` from the previous page."),
     **PAGE_LIMIT,
     **READ_OPTIONS,
 }
 
 
 class _ListedFile(msgspec.Struct, omit_defaults=True):
-    """A file in a listing, with its newest version."""
+    """A file in a listing. If it has siblings, the fields describe the newest."""
 
     key: str
     size: int
     etag: str
     modified: Moment
     unreadable: bool = False
-    """True if no node that has answered has the content."""
+    """True if none of the replicas that responded has the content."""
 
     versions: int = 1
-    """The number of concurrent versions."""
+    """The number of siblings."""
 
 
 class _FilePage(msgspec.Struct):

@@ -409,9 +409,9 @@ def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> N
 def test_a_refusal_names_the_credential_that_would_do() -> None:
     node = Node()
     for path, text in (
-        ("/v1/buckets", "Without an access key nobody may do this."),
-        ("/v1/keys", "Without the admin token nobody may do this."),
-        ("/metrics", "Without the admin token or the metrics token nobody may read the metrics."),
+        ("/v1/buckets", "You need an access key to do this."),
+        ("/v1/keys", "You need the admin token to do this."),
+        ("/metrics", "You need the admin token or the metrics token to read the metrics."),
     ):
         assert node.client.ask("GET", path).json()["detail"] == text
 

@@ -114,4 +114,4 @@ def test_a_form_cannot_write_the_metadata_of_the_store(users: Users) -> None:
     )
     body, kind = f"{''.join(parts)}--b--\r\n".encode(), "multipart/form-data; boundary=b"
     answer = users.ask("", "POST", bucket, body, {"Content-Type": kind})
-    assert (answer.status, b"has a colon" in answer.body) == (400, True)
+    assert (answer.status, b"contains a colon" in answer.body) == (400, True)

@@ -119,7 +119,10 @@ def test_the_opposite_elements_leave_things_out() -> None:
         ({"Condition": {"StringNotLikeEquals": {"s3:prefix": "a"}}}, "StringNotLikeEquals"),
         ({"Condition": {"NumericEquals": {"s3:max-keys": "many"}}}, "many"),
         ({"Condition": {"IpAddress": {"aws:SourceIp": "300.0.0.0/8"}}}, "300"),
-        ({"Condition": {"StringEquals": {"s3:prefix": json.loads("[" * 600 + "]" * 600)}}}, "text"),
+        (
+            {"Condition": {"StringEquals": {"s3:prefix": json.loads("[" * 600 + "]" * 600)}}},
+            "string",
+        ),
         ({"Condition": []}, "Condition"),
     ],
 )

@@ -77,7 +77,7 @@ def test_the_examples_of_the_documentation_are_valid(request_line: RequestLine) 
 def test_the_link_of_the_documentation_is_valid_until_it_ends() -> None:
     request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, {}, b"/johnsmith")
     assert is_valid(request, 1175139620)
-    with pytest.raises(AccessDenied, match="not valid any more"):
+    with pytest.raises(AccessDenied, match="has expired"):
         is_valid(request, 1175139621)
     assert is_valid(request, 1175139620 - 365 * 86400), "only version 4 has a limit of 7 days"
 
@@ -112,7 +112,7 @@ def test_a_link_is_for_one_operation_only(more: bytes) -> None:
 
 
 def test_a_link_must_not_choose_an_operation_that_the_signature_does_not_cover() -> None:
-    with pytest.raises(AccessDenied, match=r"version 4 can be for \?retention"):
+    with pytest.raises(AccessDenied, match=r"\?retention needs signature version 4"):
         require_covered(LINK + b"&%72etention", ["retention", "versionId"])
     require_covered(LINK + b"&acl", ["acl"])
     require_covered(b"retention", ["retention"])

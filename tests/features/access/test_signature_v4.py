@@ -83,7 +83,7 @@ def test_the_link_of_the_documentation_is_valid_for_a_day() -> None:
     )
     line = RequestLine(b"GET", b"/test.txt", query, {b"host": b"examplebucket.s3.amazonaws.com"})
     assert is_valid(line, now=NOW + 86400)
-    with pytest.raises(AccessDenied, match="not valid any more"):
+    with pytest.raises(AccessDenied, match="has expired"):
         is_valid(line, now=NOW + 86401)
 
 

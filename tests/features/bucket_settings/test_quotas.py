@@ -17,7 +17,7 @@ def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
     cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", limited))
     cluster.put("n1", "a", bytes(60))
     cluster.pass_time(FRESH_S)
-    with pytest.raises(BucketFull, match="may have 100 bytes"):
+    with pytest.raises(BucketFull, match=r"quota of bucket 'b' \(100 bytes"):
         cluster.put("n2", "b", bytes(50))
     with pytest.raises(BucketFull):
         cluster.put("n2", "b", upload={"body": Body(bytes(50), announced=False)})

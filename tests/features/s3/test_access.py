@@ -131,7 +131,7 @@ def test_write_in_an_acl_spares_the_files_of_others(users: Users, owner: str, us
             "Contents/ETag"
         )
         assert is_kept == (user not in (owner, "main")), (way, answer)
-        assert (b"belongs to somebody else" in answer.body) == is_kept, (way, answer)
+        assert (b"belongs to another user" in answer.body) == is_kept, (way, answer)
 
 
 @pytest.mark.parametrize("own_condition", [{}, {"If-Match": "*"}])
@@ -147,7 +147,7 @@ def test_a_guest_spares_a_file_that_came_after_the_look(users, monkeypatch, own_
         if method == "POST" and own_condition:
             continue
         answer = users.ask("alt", method, path, body, headers | own_condition, port)
-        assert answer.status == 412 if own_condition else b"belongs to somebody" in answer.body
+        assert answer.status == 412 if own_condition else b"belongs to another" in answer.body
         assert users.ask("main", "GET", f"{bucket}/k").body == b"old", (method, path)
 
 
@@ -671,7 +671,7 @@ def test_an_old_link_cannot_be_turned_into_one_for_another_operation(users: User
     for more in ("acl", "%61cl", "tagging", "%74agging="):
         assert users.ask("", "PUT", f"{link}&{more}", b"x").error[1] == "SignatureDoesNotMatch"
     uncovered = users.ask("", "PUT", f"{link}&%72etention", b"x")
-    assert b"version 4 can be for ?retention" in uncovered.body
+    assert b"?retention needs signature version 4" in uncovered.body
 
 
 def test_an_old_signature_counts_only_on_the_s3_port(users: Users) -> None:

@@ -662,4 +662,4 @@ def test_a_file_without_an_intact_copy_is_no_bug_of_the_node() -> None:
     s3.cluster.nodes["n1"].chunks.stored.clear()
     answer = s3.get("k")
     assert answer.error == (500, "InternalError")
-    assert "intact copy of a part of this file" in (answer.text("Message") or "")
+    assert "intact replica of a part of this file" in (answer.text("Message") or "")

@@ -111,7 +111,7 @@ def test_the_change_ends_when_a_killed_node_is_back(
 def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating) -> None:
     cluster.kill("n1")
     cluster.run(10)
-    for without, why in (((), "no answer from n1"), (("n3",), "n3 is up"), (("n9",), "no node")):
+    for without, why in (((), "no response from n1"), (("n3",), "n3 is up"), (("n9",), "no node")):
         with pytest.raises(Refused, match=why):
             cluster.begin(*without)
     cluster.begin("n1")

@@ -127,7 +127,7 @@ def test_concurrent_versions_all_come(users: Users) -> None:
     for body in (b"milk", b"tea"):
         users.ask("main", "PUT", path, body, {"X-Dynamo-Context": context}, port=API_PORT)
     got = unpack(users.ask("main", "GET", "/v1/buckets/carts/zip", port=API_PORT).body)
-    assert got.pop("NOTES.txt").startswith(b"A concurrent version of 'cart.txt' is in 'cart~")
+    assert got.pop("NOTES.txt").startswith(b"A sibling of 'cart.txt' is in 'cart~")
     assert (got.pop("carts/cart.txt"), *got.values()) == (b"tea", b"milk")
 
 
@@ -150,7 +150,7 @@ def test_only_what_the_client_may_read_comes_and_the_rest_is_named(users: Users)
     for names in (None, ["open", "own key", "tagged"]):
         assert folder.get("", names, "alt") == {
             f"{folder.name}/open": b"x",
-            "NOTES.txt": b"Left out, because only its owner has its key: 'own key'\n"
+            "NOTES.txt": b"Left out, because it needs a customer key (SSE-C): 'own key'\n"
             b"Left out, because you may not read it: 'tagged'\n",
         }
 

@@ -148,7 +148,7 @@ def test_a_key_has_a_limited_number_of_rights_in_a_bucket() -> None:
     rights = [Right(place, key_id, "read", f"{number}/") for number in range(RIGHTS_MAX + 1)]
     held = [Bucket(right.entry_name, 1, False, 1) for right in rights[1:]]
     cluster.wait(cluster.nodes["n1"].buckets.merge(held))
-    with pytest.raises(BadRequest, match="Take one away first"):
+    with pytest.raises(BadRequest, match="Remove one first"):
         cluster.run(keys.allow(rights[0]))
     cluster.run(keys.allow(rights[1]))
     cluster.run(keys.disallow(rights[1]))

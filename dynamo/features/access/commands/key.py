@@ -34,10 +34,10 @@ from dynamo.text.phrases import moment, names, printable, span
 from dynamo.text.timestamps import read_deadline
 
 RIGHTS = {
-    "read": "Read and list the files in this bucket, or only those whose names begin so. "
-    "'*' stands for all buckets, also later ones.",
-    "write": "Store and delete files there.",
-    "owner": "Do everything with this bucket.",
+    "read": "Allow reading and listing files in this bucket or prefix. '*' means all current and "
+    "future buckets.",
+    "write": "Allow writing and deleting files in this bucket or prefix.",
+    "owner": "Grant full control of this bucket.",
 }
 
 
@@ -63,7 +63,7 @@ def _read_secret(ctx: click.Context, param: click.Parameter, text: str | None) -
 with_secret = click.option(
     "--secret",
     callback=_read_secret,
-    help="The secret, instead of a random one. With -, it is read from the standard input.",
+    help="Use this secret instead of a random one. - reads it from standard input.",
 )
 
 
@@ -82,7 +82,7 @@ def _read_end(text: str, now: float) -> str:
     try:
         seconds = read_deadline(text, now, is_local=True) / 1000
         if seconds <= now:
-            raise ValueError("is past; give a later time, with its year")
+            raise ValueError("is in the past; give a later time, including the year")
         return datetime.fromtimestamp(seconds, UTC).isoformat()
     except ValueError as error:
         raise click.BadParameter(f"{text!r} {error}.", param_hint="'--expires'") from None
@@ -91,10 +91,10 @@ def _read_end(text: str, now: float) -> str:
 @command.command("make")
 @click.argument("name")
 @with_rights
-@click.option("--create-buckets", is_flag=True, help="The key may make buckets of its own.")
-@click.option("--expires", metavar="TIME", help="Revoke the key after, say, 90d, or on 2027-01-31.")
-@click.option("--email", default="", help="An address by which S3 clients can name the key's user.")
-@click.option("--id", "key_id", help="The id, instead of a random one.")
+@click.option("--create-buckets", is_flag=True, help="Allow the key to create and own buckets.")
+@click.option("--expires", metavar="TIME", help="Expiry of the key, such as 90d or 2027-01-31.")
+@click.option("--email", default="", help="Email address that identifies the key in S3 ACLs.")
+@click.option("--id", "key_id", help="Use this key ID instead of a random one.")
 @with_secret
 @with_cluster
 def make(
@@ -107,7 +107,7 @@ def make(
     secret: str | None,
     **rights: tuple[str],
 ) -> None:
-    """Make a key and print it. NAME is for people."""
+    """Create an access key and print it. NAME is a display name."""
     end = None if expires is None else _read_end(expires, session.timing.wall())
     client, wanted = session.client(), list(_read_rights(rights))
     _check_new(client, name, key_id, [place for place, _ in wanted])
@@ -122,7 +122,7 @@ def make(
     except Failure as failure:
         advice = f"The key is not usable. `dynamo key rm {word}` removes it."
         if secret is not None:
-            advice = "The key lacks rights. Run this command again."
+            advice = "The key lacks permissions. Run this command again."
         raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
         with suppress(Failure):  # The secret must be shown in any case.
@@ -133,14 +133,14 @@ def make(
     if not session.login.has_credentials:
         # The node would have refused to make a key for somebody without the admin token.
         click.echo(
-            "The cluster also serves clients without a key. If it should not, set `access: keys` "
+            "The cluster also serves clients without a key. To require keys, set `access: keys` "
             "on all nodes.",
             err=True,
         )
     if not wanted and not create_buckets:
         click.echo(
-            "It has no rights yet. This lets it store files:  "
-            f"dynamo key allow {word} --write BUCKET",
+            f"The key has no permissions yet. To allow writes:  dynamo key allow {word} --write "
+            "BUCKET",
             err=True,
         )
 
@@ -155,9 +155,9 @@ def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[S
     ]
     if name and others:
         click.echo(
-            f"The name {printable(name)} is also that of {printable(names(others))}, so commands "
-            "need the ids of these keys from now on. To give a key a new secret instead, use "
-            "`dynamo key rotate`.",
+            f"The name {printable(name)} is also used by {printable(names(others))}, so commands "
+            "must now refer to these keys by ID. To replace a key's secret instead, use `dynamo "
+            "key rotate`.",
             err=True,
         )
 
@@ -166,14 +166,16 @@ def _show(key: Json, *, is_chosen: bool) -> None:
     """Print a key. A secret that the user has chosen stays out of logs."""
     if is_chosen:
         form = printable(join_key(key["id"], "SECRET"))
-        click.echo(f"The key is ready. `dynamo login` and DYNAMO_KEY take it as {form}.", err=True)
+        click.echo(
+            f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {form}.", err=True
+        )
         return
     click.echo(join_key(key["id"], key["secret"]))
     dots = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
     click.echo(
-        "Store this key now, because it is shown only once. `dynamo login` and DYNAMO_KEY take it "
-        "as it is. For S3, the part before the dot is the access key ID, and the rest is the "
-        f"secret.{dots}",
+        "Store this key now, because it is shown only once. Pass the whole value to `dynamo "
+        "login` or DYNAMO_KEY. For S3, the part before the dot is the access key ID, and the "
+        f"rest is the secret.{dots}",
         err=True,
     )
 
@@ -181,21 +183,24 @@ def _show(key: Json, *, is_chosen: bool) -> None:
 @command.command("rotate")
 @click.argument("key")
 @click.option(
-    "--overlap", type=DURATION, metavar="TIME", help="Accept the old secret too for, say, 1h."
+    "--overlap",
+    type=DURATION,
+    metavar="TIME",
+    help="Keep the old secret valid this long, such as 1h.",
 )
 @with_secret
 @with_yes
 @with_cluster
 def rotate(session: Session, key: str, overlap: int | None, secret: str | None, yes: bool) -> None:
-    """Give a key a new secret, and print it. Its id, rights and buckets stay.
+    """Replace a key's secret, and print the new one.
 
-    KEY is its name or its id. Without --overlap, the old secret and the links that it has signed
-    are refused at once.
+    KEY is a name or ID. The key keeps its ID, permissions and buckets. Without --overlap, the old
+    secret and its presigned URLs stop working immediately.
     """
     client = session.client()
-    found, when = find_key(client, key), f"after {span(overlap)}" if overlap else "at once"
+    found, when = find_key(client, key), f"after {span(overlap)}" if overlap else "immediately"
     if not overlap:
-        confirm(f"Rotate the key {_name_and_id(found)}? Its old secret is refused {when}.", yes)
+        confirm(f"Rotate the key {_name_and_id(found)}? Its old secret expires {when}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
     # A second try would end the overlap of the secret that clients have.
     answer = client.ask("POST", f"/v1/keys/{quoted(found['id'])}/rotate", body=body, repeat=False)
@@ -204,10 +209,10 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
         session.print_answer(answer)
     else:
         _show(made, is_chosen=secret is not None)
-        click.echo(f"The old secret is refused {when}.", err=True)
+        click.echo(f"The old secret expires {when}.", err=True)
     if stored == session.login and stored.key.startswith(join_key(made["id"], "")):
         store_login(stored._replace(key=join_key(made["id"], made["secret"])))
-        click.echo("Your login has the new secret.", err=True)
+        click.echo("Your saved login now uses the new secret.", err=True)
 
 
 @command.command("allow")
@@ -218,7 +223,7 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
     """Grant permissions to a key. KEY is its name or its id."""
     wanted = list(_read_rights(rights))
     if not wanted:
-        raise click.UsageError("Say which right, such as --read photos.")
+        raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
     found = find_key(client, key)
     _allow(client, found["id"], wanted)
@@ -233,7 +238,8 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
 def disallow(session: Session, key: str, place: str) -> None:
     """Remove a key's grants in a bucket.
 
-    With a prefix, only those for this prefix. '*' takes away those that cover all buckets.
+    With a prefix, remove only the grants for that prefix. '*' removes the grants that apply to all
+    buckets.
     """
     client, where = session.client(), read_path(place)
     query = {"prefix": where.key} if where.key else None
@@ -243,7 +249,7 @@ def disallow(session: Session, key: str, place: str) -> None:
     now = find_key(client, key_id)
     left = [right for right in now["rights"] if right["bucket"] == where.bucket]
     if rights := ", ".join(describe_grants({**now, "rights": left, "create_buckets": False})):
-        click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
+        click.echo(f"The key still has these grants in the bucket: {printable(rights)}", err=True)
     if now.get("policy"):
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
 
@@ -256,16 +262,19 @@ def revoke(session: Session, key: str, yes: bool) -> None:
     """Revoke a key permanently. KEY is its name or its id."""
     client = session.client()
     found = find_key(client, key)
-    confirm(f"Revoke the key {_name_and_id(found)}? Its clients are then refused.", yes)
+    confirm(f"Revoke the key {_name_and_id(found)}? Its clients will lose access.", yes)
     # It was there a moment ago. So if it is gone now, an earlier try has revoked it.
     answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
     revoked, text = answer.json(), ""
     if answer.status == 200:
         members = revoked.get("known_to", ())
-        verb = "refuses" if len(members) == 1 else "refuse"
-        text = f"{names(members)} {verb} it from now on."
+        verb = "rejects" if len(members) == 1 else "reject"
+        text = f"{names(members)} {verb} the key from now on."
     if revoked.get("unknown_to"):
-        text += f" {names(revoked['unknown_to'])} cannot be reached, and will learn it later."
+        text += (
+            f" {names(revoked['unknown_to'])} cannot be reached, and will apply the revocation "
+            "later."
+        )
     session.print_or_say(answer, text)
 
 
@@ -279,7 +288,7 @@ def listed(session: Session) -> None:
         return
     keys = answer.json()["keys"]
     if not keys:
-        click.echo("There are no keys. `dynamo key make NAME` makes one.", err=True)
+        click.echo("There are no keys. Create one with `dynamo key make NAME`.", err=True)
         return
     now = session.timing.wall()
     rows = [
@@ -291,7 +300,7 @@ def listed(session: Session) -> None:
         )
         for key in keys
     ]
-    print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
+    print_table(("NAME", "ID", "EXPIRES", "PERMISSIONS"), rows)
 
 
 def _summarize(key: Json) -> str:
@@ -309,7 +318,7 @@ def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
             place = read_path(text)
             if right == "owner" and place.key:
                 raise click.UsageError(
-                    f"An owner has the whole bucket. Write --owner {place.bucket}."
+                    f"Ownership applies to a whole bucket. Use --owner {place.bucket}."
                 )
             yield place, right
 

@@ -42,7 +42,7 @@ def describe_grants(key: Json) -> Iterable[str]:
     for right in key["rights"]:
         yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"
     if key["create_buckets"]:
-        yield "make buckets"
+        yield "create buckets"
 
 
 def warn_if_open(client: NodeClient) -> None:

@@ -100,7 +100,7 @@ def _show(found: Json | None, *, as_json: bool) -> None:
 def check(
     session: Session, key: str, action: str, path: str | None, context: tuple[str, ...]
 ) -> None:
-    """Tell whether a key may do something, and which statement decides.
+    """Check whether a key may perform an action, and show why.
 
     ACTION is an S3 action such as s3:GetObject, or read, write, delete or list. PATH is BUCKET,
     BUCKET/FILE or BUCKET/PREFIX. The exit status is 0 if the request is allowed, and 1 if denied.

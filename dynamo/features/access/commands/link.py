@@ -22,16 +22,16 @@ LINK_S_MAX = 7 * 86400
     type=DURATION,
     default="1d",
     show_default=True,
-    help="How long the link works, at most 7d.",
+    help="How long the URL is valid, at most 7d.",
 )
-@click.option("--upload", is_flag=True, help="The link stores the file, with an HTTP PUT.")
+@click.option("--upload", is_flag=True, help="Create a URL for uploading with HTTP PUT.")
 @with_cluster
 def command(session: Session, place: str, seconds: int, upload: bool) -> None:
-    """Print a link with which anybody can read one file."""
+    """Print a presigned URL for one file."""
     if seconds > LINK_S_MAX:
         raise Failure(
-            "A link works for at most 7 days. Give --for 7d or less. For longer, make an access "
-            "key that may read this file: `dynamo key make --help` says how.",
+            "A presigned URL is valid for at most 7 days. Use --for 7d or less. For longer "
+            "access, create a key that can read this file: see `dynamo key make --help`.",
             WRONG_USE,
         )
     file = read_file_path(place)
@@ -49,11 +49,9 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
         link = answer.json()
         click.echo(link["url"])
         if link["until"] is None:
-            click.echo("It works for as long as `access` is open.", err=True)
+            click.echo("The URL is valid as long as `access` is open.", err=True)
         else:
             until = moment(link["until"], session.timing.wall())
-            click.echo(f"It works until {until}.", err=True)
+            click.echo(f"The URL is valid until {until}.", err=True)
     if not upload and not is_file(client, file):
-        click.echo(
-            f"But there is no {file} yet. Until there is, the link shows an error.", err=True
-        )
+        click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)

@@ -27,36 +27,38 @@ POLL_S = 0.25
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Replace the admin token, also if it is lost."""
+    """Replace the admin token, even if it is lost."""
 
 
 @command.command("rotate")
 @click.option(
     "--conf",
     type=click.Path(exists=True, dir_okay=False),
-    help="The configuration of a running node on this machine. Then the old token is not needed.",
+    help="Configuration file of a running node on this machine. The old token is then not needed.",
 )
 @with_yes
 @with_cluster
 def rotate(session: Session, conf: str | None, yes: bool) -> None:
-    """Make a new admin token, and print it. All nodes then refuse the old one.
+    """Replace the admin token, and print the new one.
 
-    Nodes that have the file secrets/admin update it. A node that is down deletes it on its return.
+    All nodes then reject the old token. Nodes that have the file secrets/admin update it; a node
+    that is down deletes the file when it restarts.
 
-    If the token is lost, run this with --conf on the machine of any node, as the user of that node.
+    If the token is lost, run this with --conf on any node's machine, as the user that runs the
+    node.
     """
     from dynamo.config.secret_folder import new_secret
 
     if conf is None:
         _require_token(session)
-    confirm("Replace the admin token? Whoever has the old one is then refused.", yes)
+    confirm("Replace the admin token? The old one will stop working.", yes)
     token = new_secret(os.urandom)
     click.echo(token)  # First, so that no interruption leaves a token that nobody knows.
     if conf is None:
         _send(session, token)
     else:
         _leave_in_file(session, conf, token)
-    click.echo("This is the admin token now. Store it, because it is shown only once.", err=True)
+    click.echo("This is the new admin token. Store it, because it is shown only once.", err=True)
     _renew_login(session, token)
 
 
@@ -66,7 +68,7 @@ def _require_token(session: Session) -> None:
     except Failure as failure:
         if failure.exit_code != NOT_ALLOWED:
             raise
-        advice = "If the token is lost, run `dynamo token rotate --conf FILE` beside any node."
+        advice = "If the token is lost, run `dynamo token rotate --conf FILE` on any node."
         raise Failure(f"{failure.message} {advice}", NOT_ALLOWED) from None
 
 
@@ -76,7 +78,7 @@ def _send(session: Session, token: str) -> None:
     except Failure as failure:
         # The answer to a first try may be lost, and the second had the old token.
         if not _is_accepted(session, session.login._replace(node=session.nodes.current), token):
-            advice = "Keep both tokens until you know which one `dynamo status` takes."
+            advice = "Keep both tokens until you know which one works with `dynamo status`."
             raise Failure(f"{failure.message} {advice}", failure.exit_code) from None
 
 
@@ -97,8 +99,8 @@ def _leave_in_file(session: Session, conf: str, token: str) -> None:
     while not _is_accepted(session, _own_login(config, folder.where / "ca.pem"), token):
         if session.timing.now() > until:
             raise Failure(
-                f"The token is in {folder.where / 'admin'}, but is not valid yet. It will be as "
-                "soon as this node runs with `access: keys`, and reaches a majority."
+                f"The token is in {folder.where / 'admin'}, but is not valid yet. It takes effect "
+                "once this node runs with `access: keys` and can reach a majority of the nodes."
             )
         session.timing.sleep(POLL_S)
 
@@ -126,10 +128,10 @@ def _renew_login(session: Session, token: str) -> None:
     stored, old = read_login(), session.login.admin_token
     if stored.admin_token and _is_accepted(session, stored, token):
         store_login(stored._replace(admin_token=token))
-        click.echo("Your login has the new token.", err=True)
+        click.echo("Your saved login now uses the new token.", err=True)
     if old and _is_accepted(session, session.login, old):
         click.echo(
-            "The old token still works where it is cluster.admin_token of a node. Take it out of "
-            "the settings of those nodes, and restart them.",
+            "The old token still works on nodes that have it as cluster.admin_token. Remove it "
+            "from their configuration, and restart them.",
             err=True,
         )

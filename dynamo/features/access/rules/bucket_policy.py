@@ -235,7 +235,7 @@ def _may_overlap(pattern: str, question: PolicyQuestion) -> bool:
 def parse_document(text: str) -> dict[str, Any]:
     """Return a policy as a JSON object whose `Statement` is a list of objects."""
     if text.count("*") > STARS_MAX:
-        raise PolicyError(f"A policy has at most {STARS_MAX} characters *.")
+        raise PolicyError(f"A policy can have at most {STARS_MAX} * wildcards.")
     try:
         document = parse_json(text, _without_repeats)
     except ValueError as error:
@@ -259,7 +259,7 @@ def parse_policy(text: str, bucket: str) -> Policy:
         if not parsed.actions.is_negated:
             _require_resource(parsed.actions, parsed.resources)
     if sum(has_variables(text) for each in found for text in each.texts()) > VARIABLES_MAX:
-        raise PolicyError(f"Variables can be in at most {VARIABLES_MAX} texts of a policy.")
+        raise PolicyError(f"Variables can appear in at most {VARIABLES_MAX} strings of a policy.")
     return Policy(tuple(found))
 
 

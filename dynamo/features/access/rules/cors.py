@@ -21,20 +21,20 @@ RULES_MAX = 100
 
 
 class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A rule of a bucket."""
+    """A CORS rule."""
 
     origins: tuple[str, ...]
-    """Origins such as `https://example.com`, each with at most one `*` for any text."""
+    """Allowed origins, such as `https://example.com`, each with at most one `*` wildcard."""
 
     methods: tuple[str, ...]
     headers: tuple[str, ...] = ()
-    """Names of headers that a page may send, each with at most one `*`."""
+    """Allowed request headers, each with at most one `*` wildcard."""
 
     exposed: tuple[str, ...] = ()
-    """Names of headers of the response that the page may read."""
+    """Response headers that scripts may read."""
 
     max_age_s: int | None = None
-    """Time for which the browser may remember the answer, in seconds."""
+    """Seconds for which the browser may cache the preflight response."""
 
     id: str = ""
 

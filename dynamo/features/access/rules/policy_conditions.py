@@ -180,7 +180,7 @@ def _condition(operator: str, key: str, wanted: tuple[str, ...]) -> Condition:
         raise PolicyError(f"Variables are not supported for {operator}.")
     for text in wanted:
         if not check(text):
-            raise PolicyError(f"{text!r} is no valid value for {operator}.")
+            raise PolicyError(f"{text!r} is not a valid value for {operator}.")
     for_all = prefix == "ForAllValues"
     if_missing = for_all or rest != base or (is_negated and prefix != "ForAnyValue")
     return Condition(key, wanted, test, is_negated, if_missing, "all" if for_all else "any")
@@ -222,7 +222,7 @@ def read_texts(value: Any, name: str) -> list[str]:
     """Return the texts of an element that has one text, or a list of them."""
     items = value if isinstance(value, list) else [value]
     if not items or not all(isinstance(item, str) for item in items):
-        raise PolicyError(f"The {name} must be a text or a list of texts.")
+        raise PolicyError(f"The {name} must be a string or a list of strings.")
     return items
 
 

@@ -115,7 +115,7 @@ def require_covered(query: bytes, operations: Iterable[str]) -> None:
     uncovered = sorted(name for name in operations if name.encode() not in _SIGNED)
     if uncovered and _is_link(query):
         raise AccessDenied(
-            "bad_link", f"Only a link of signature version 4 can be for ?{'&'.join(uncovered)}."
+            "bad_link", f"A presigned URL for ?{'&'.join(uncovered)} needs signature version 4."
         )
 
 
@@ -143,8 +143,8 @@ def _from_query(query: bytes, now: float) -> OldSignature:
     given = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
     expires = given.get(b"Expires", b"")
     if not expires.isdigit() or len(expires) > 18:
-        raise AccessDenied("bad_expiry", "A link needs Expires, in seconds since 1970.")
+        raise AccessDenied("bad_expiry", "A presigned URL needs Expires, as a Unix timestamp.")
     if int(expires) < now:
-        raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
+        raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
     key_id = decode_credential(given.get(b"AWSAccessKeyId", b""))
     return OldSignature(key_id, expires, given.get(b"Signature", b""), is_link=True)

@@ -164,7 +164,7 @@ class FrameSigner:
             parts.append(EMPTY)
         self.last = sign(self.key, b"\n".join([*parts, digest]))
         if not hmac.compare_digest(given, self.last):
-            raise AccessDenied("wrong_signature", "The signature of a part of the body is wrong.")
+            raise AccessDenied("wrong_signature", "A chunk signature in the body does not match.")
 
 
 def read_signature(line: RequestLine, now: float) -> ClientSignature | None:
@@ -210,17 +210,17 @@ def _from_query(line: RequestLine, now: float) -> ClientSignature:
         lasts = int(given.get(b"X-Amz-Expires", b"604800"))
     except (KeyError, ValueError):
         raise AccessDenied(
-            "bad_link", "The link is not complete. Copy all of it, or make a new one."
+            "bad_link", "The presigned URL is incomplete. Copy all of it, or create a new one."
         ) from None
     if algorithm != ALGORITHM or lasts > LINK_S_MAX:
         raise AccessDenied(
-            "bad_link", "The link has a wrong algorithm, or is valid for more than 7 days."
+            "bad_link", "The presigned URL has an unsupported algorithm, or lasts more than 7 days."
         )
     key_id, scope = read_scope(credential)
     made = _seconds(time)
     _require_day(time, scope)
     if lasts < 1 or now > made + lasts or now < made - CLOCK_S:
-        raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
+        raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
     signed = tuple(names.split(b";"))
     _require_signed(signed, line.fields)
     payload = line.fields.get(b"x-amz-content-sha256", UNSIGNED)
@@ -337,7 +337,7 @@ def _is_moved(name: bytes) -> bool:
 def _require_day(time: bytes, scope: bytes) -> None:
     """Refuse a signature whose credential is for another day than its time."""
     if scope[:9] != time[:8] + b"/":
-        raise _bad("The time of the signature is not on the day that its credential names.")
+        raise _bad("The date of the signature does not match its credential scope.")
 
 
 @lru_cache(maxsize=1000)  # All requests of one second have the same time.

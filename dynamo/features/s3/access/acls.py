@@ -105,13 +105,13 @@ def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
         raise S3Error(
             400,
             "AccessControlListNotSupported",
-            "ACLs do not count in this bucket, because it has BucketOwnerEnforced.",
+            "ACLs are disabled in this bucket, because it has BucketOwnerEnforced.",
         )
 
 
 def _require_no_block(rules: BucketRules, acl: Acl) -> None:
     if acl.is_public and rules.block.block_public_acls:
-        raise S3Error(403, "AccessDenied", "The bucket's public access block refuses public ACLs.")
+        raise S3Error(403, "AccessDenied", "The bucket's public access block forbids public ACLs.")
 
 
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)

@@ -77,9 +77,7 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
             request.more_headers += tuple(_encoded(rule, origin))
     is_change = call.method not in ("GET", "HEAD")
     if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
-        raise S3Error(
-            403, "AccessDenied", "A web page of another site may only do what a CORS rule allows."
-        )
+        raise S3Error(403, "AccessDenied", "No CORS rule allows this cross-origin request.")
     if is_open and not is_allowed and call.host_bucket and b"x-amz-copy-source" in call.fields:
         # With a copy, the scripts of this bucket could read all others.
         raise S3Error(403, "AccessDenied", "A web page may only copy if a CORS rule allows it.")

@@ -64,8 +64,8 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
         raise S3Error(
             400,
             "MalformedPolicy",
-            "NotPrincipal needs the Effect Deny. With Allow it would let in everybody else, also "
-            "clients without a key.",
+            "NotPrincipal requires the Effect Deny. With Allow it would grant access to everyone "
+            "else, including anonymous clients.",
         )
     unknown = sorted(policy.key_ids - store.users.keys())
     if unknown:
@@ -76,7 +76,7 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
     def edit(properties: BucketProperties) -> dict[str, str]:
         if policy.is_public and rules_with(call.bucket, properties).block.block_public_policy:
             raise S3Error(
-                403, "AccessDenied", "The bucket's public access block refuses public policies."
+                403, "AccessDenied", "The bucket's public access block forbids public policies."
             )
         return {POLICY: text}
 
@@ -182,5 +182,5 @@ def refuse_grants(has_grants: bool) -> None:
         raise S3Error(
             400,
             "InvalidBucketAclWithObjectOwnership",
-            "A bucket whose ACL grants something to others cannot have BucketOwnerEnforced.",
+            "BucketOwnerEnforced cannot be set while the bucket's ACL grants access to others.",
         )

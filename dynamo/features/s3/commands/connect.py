@@ -20,21 +20,21 @@ from dynamo.features.s3.commands.client_settings import (
 )
 
 TRUST = """\
-If the client does not trust the nodes' certificates, start it with this variable. Write the whole
-path of the file that you gave to `dynamo login --ca`. Set it for no other program: some stop then.
+If the client does not trust the nodes' certificates, start it with this variable. Use the full
+path of the file that you gave to `dynamo login --ca`. Exporting it can break other programs.
     {variable}=/PATH/ca.pem"""
 
 
 @click.command()
 @click.argument("client", type=click.Choice(list(S3_CLIENTS)), metavar="CLIENT")
-@click.option("--s3", metavar="URL", help="Address of the S3 API. No node is asked then.")
+@click.option("--s3", metavar="URL", help="Use this S3 endpoint instead of querying a node.")
 @with_cluster
 def command(session: Session, client: str, s3: str | None) -> None:
-    """Print the settings with which an S3 client uses this cluster.
+    """Print the configuration for an S3 client.
 
     CLIENT is aws, aws-js, boto3, curl, deltalake, django, mc, minio, minio-js, obstore, pyarrow,
-    rclone, restic, s3cmd or s3fs. The settings contain your access key if you have logged in with
-    it, or if DYNAMO_KEY has it, as ID.SECRET.
+    rclone, restic, s3cmd or s3fs. The output includes your access key if you are logged in with
+    one, or if DYNAMO_KEY is set to ID.SECRET.
     """
     if s3 is not None:
         url = node_url(s3 if "://" in s3 else f"http://{s3}")
@@ -50,13 +50,13 @@ def command(session: Session, client: str, s3: str | None) -> None:
     settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET)
     click.echo(settings, nl=False)
     if "BUCKET" in settings:
-        click.echo("Put the name of your bucket in the place of BUCKET.", err=True)
+        click.echo("Replace BUCKET with the name of your bucket.", err=True)
     if session.login.ca and url.startswith("https:"):
         click.echo(TRUST.format(variable=CA_VARIABLES[client]), err=True)
     if not secret:
         click.echo(
-            f"Put your access key in the place of {KEY_ID} and {SECRET}. If the cluster has none, "
-            "leave them as they are.",
+            f"Replace {KEY_ID} and {SECRET} with your access key. If the cluster does not require "
+            "keys, leave them as they are.",
             err=True,
         )
 
