@@ -40,7 +40,7 @@ from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.erasure_coding.api import CodesApi
-from dynamo.features.erasure_coding.service import Codes, build_downloads
+from dynamo.features.erasure_coding.service import ErasureCoding, build_downloads
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
@@ -139,15 +139,17 @@ class Features:
             kernel, config, self.changes, self.encryption, self.webhooks
         )
         kernel.env.metrics.add_gauges(partial(backup_readings, coordinator))
-        self.codes = Codes(kernel)
-        kernel.replica.local.handlers[ScrubSlice] = partial(answer_slice, kernel, self.codes)
+        self.erasure_coding = ErasureCoding(kernel)
+        kernel.replica.local.handlers[ScrubSlice] = partial(
+            answer_slice, kernel, self.erasure_coding
+        )
         cluster = kernel.cluster
         self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
-        self.disks = DiskService(kernel, preparation.host_directory, self.codes.forecasts)
+        self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing)
         kernel.replica.local.handlers.update(self.access.setup.handlers())
-        self.salvage = DiskSalvage(kernel, self.codes.moving)
+        self.salvage = DiskSalvage(kernel, self.erasure_coding.rebalance)
         kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrap(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -157,7 +159,7 @@ class Features:
         self.problem_sources = (
             self.deliveries,
             self.audit,
-            self.codes.status,
+            self.erasure_coding.status,
             self.bootstrap,
             self.secret,
         )
@@ -203,7 +205,12 @@ class Features:
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app
-        yield CodesApi(coordinator, self.codes.plans, self.codes.status, self.codes.forecasts).app
+        yield CodesApi(
+            coordinator,
+            self.erasure_coding.plans,
+            self.erasure_coding.status,
+            self.erasure_coding.forecasts,
+        ).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator, require_tag_access).app
         yield ZipsApi(coordinator, self._kernel.cluster.agreed_clock).app

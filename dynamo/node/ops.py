@@ -50,7 +50,7 @@ class Ops:
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
         store = RoomStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
-        self._codes = codes = features.codes.forecasts
+        self._codes = codes = features.erasure_coding.forecasts
         totals = kernel.coordinator.totals
         room = RoomWatch(store, totals, storage.buckets, storage.node_state, codes)
         examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)

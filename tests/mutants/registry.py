@@ -24,10 +24,10 @@ from functools import partial
 from tests.mutants import (
     of_antientropy,
     of_buckets,
-    of_codes,
     of_conditions,
     of_disks,
     of_dots,
+    of_erasure_coding,
     of_feeds,
     of_hints,
     of_hosts,
@@ -58,7 +58,7 @@ _MODULES = (
     of_members,
     of_rings,
     of_conditions,
-    of_codes,
+    of_erasure_coding,
     of_feeds,
     of_operator,
 )
@@ -66,7 +66,7 @@ _MODULES = (
 SITUATIONS = {
     **of_conditions.SITUATIONS_OF,
     **of_disks.SITUATIONS_OF,
-    **of_codes.SITUATIONS_OF,
+    **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
     **of_tries.SITUATIONS_OF,

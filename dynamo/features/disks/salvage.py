@@ -34,7 +34,7 @@ from dynamo.errors import (
 from dynamo.features.disks.messages import AdoptFragment, ChunksUnused
 from dynamo.features.disks.retired_disk import CHUNK_FOLDERS, RetiredDisk, StoredFile, find_retired
 from dynamo.features.erasure_coding.messages import FragmentsLost, ListFragments
-from dynamo.features.erasure_coding.rebalance import FragmentMoving
+from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of
@@ -113,7 +113,7 @@ class DiskSalvage:
     """Salvages folders on this node, and answers other nodes that do."""
 
     kernel: Kernel
-    moving: FragmentMoving
+    rebalance: FragmentRebalance
     _is_running: bool = False
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
@@ -128,14 +128,14 @@ class DiskSalvage:
 
     async def _adopt(self, op: AdoptFragment) -> ChunksReply:
         records, new = self.kernel.storage.records, op.fragment
-        if self.moving.plans.of(op.bucket_id) is None:
+        if self.rebalance.plans.of(op.bucket_id) is None:
             raise NotReady("This node does not know the erasure code of the bucket yet.")
         row = fragment_rows.row_of(op.bucket_id, new.key, content_id(new.chunks), new.k, new.index)
         missing = await records.preloader.call(partial(records.missing_chunks, new.own_chunks))
         job = partial(fragment_rows.put_fragment, row=row, new=new)
         complete = () if missing else new.as_record().versions
         await records.submit_versions((op.bucket_id, new.key), complete, [], job)
-        self.moving.look_at(op.bucket_id, row)  # Frees it if the file was deleted meanwhile.
+        self.rebalance.look_at(op.bucket_id, row)  # Frees it if the file was deleted meanwhile.
         return ChunksReply(missing)
 
     async def run(
@@ -146,7 +146,7 @@ class DiskSalvage:
         Raises `Refused` and `BadRequest` before the first report.
         """
         self._check(asked)
-        run = _Run(self.kernel, self.moving, report)
+        run = _Run(self.kernel, self.rebalance, report)
 
         def stop(_: object) -> None:
             run.is_stopped = True
@@ -185,7 +185,7 @@ class _Run:
     """One salvage. An error is noted, and the work goes on with the next chunk or file."""
 
     kernel: Kernel
-    moving: FragmentMoving
+    rebalance: FragmentRebalance
     report: Callable[[SalvageProgress], Awaitable[None]]
     progress: SalvageProgress = attrs.field(factory=SalvageProgress)
     is_stopped: bool = False
@@ -215,7 +215,7 @@ class _Run:
             for name in CHUNK_FOLDERS:
                 await self._in_batches(disk.list_chunks(name), partial(self._offer_chunks, disk))
             await self._in_batches(disk.list_files(), partial(self._offer_files, disk))
-        for bucket_id in sorted(self.moving.plans.watched):
+        for bucket_id in sorted(self.rebalance.plans.watched):
             with suppress(DynamoError):  # This only hurries the rebuild.
                 await all_results(each.call(FragmentsLost(bucket_id)) for each in self._members())
 
@@ -270,7 +270,7 @@ class _Run:
 
     async def _choose_holder(self, bucket_id: bytes, fragment: Fragment) -> Replica | None:
         """Return the member that should get a fragment, or None if the file does not need it."""
-        view, plan = self.kernel.cluster.view, self.moving.plans.of(bucket_id)
+        view, plan = self.kernel.cluster.view, self.rebalance.plans.of(bucket_id)
         if plan is None:
             raise NotReady("This node does not know the erasure code of a bucket yet.")
         holders, content = plan.holders(fragment.key), content_id(fragment.chunks)

@@ -1,7 +1,7 @@
 """Erasure coding: large files are converted from N replicas to k+m fragments in the background.
 
 Writes are replicated as in any bucket. A member frees a replica, or a misplaced fragment, only
-after all planned holders have confirmed their fragments (docs/internals/features/codes.md).
+after all holders have confirmed their fragments (docs/internals/features/erasure-coding.md).
 
 The feature plugs in through a `CommitHook`, four `Task`s, peer messages, routes, and the extension
 points `CodedFiles`, `ChunkRebuilder`, `FragmentSource` and `KeptData`. The kernel defines the

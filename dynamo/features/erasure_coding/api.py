@@ -52,7 +52,7 @@ _TRIAL: Named = {"code": about(str, "Describe this code, such as `4+2`, in place
 _OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
 
 _LESS_SAFE = Refused("code_less_safe", "The code survives less than the copies do.")
-_NO_ROOM = Refused("too_little_room", "The coded files would no longer fit.")
+_NO_SPACE = Refused("too_little_room", "The coded files would no longer fit.")
 _TOO_OLD = Refused("members_too_old", "A member runs a release that knows no codes.")
 
 
@@ -212,7 +212,7 @@ class CodesApi:
         # An unescaped plus arrives as a space.
         setting = read_code(given["code"].replace(" ", "+"), plan.setting.after_s)
         _require_fitting(setting, plan.copies)
-        return json_answer(_code_json(self._try(found, setting)))
+        return json_answer(_code_json(self._preview(found, setting)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
     @describe(
@@ -221,7 +221,7 @@ class CodesApi:
         headers=RETRY,
         body=_CodeChange,
         answers={200: _Code},
-        errors=(_LESS_SAFE, _NO_ROOM, _TOO_OLD, Replaced, SettingsFull),
+        errors=(_LESS_SAFE, _NO_SPACE, _TOO_OLD, Replaced, SettingsFull),
     )
     async def set_code(self, request: Request, bucket: str) -> Answer:
         """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
@@ -231,7 +231,7 @@ class CodesApi:
         copies = self.plans.records.buckets.default_copies
         wanted = change.apply_to(found.properties, copies)
         if wanted.code != setting_of(found.properties).code and not change.force:
-            await self._require_safe(self._try(found, wanted))
+            await self._require_safe(self._preview(found, wanted))
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             new = change.apply_to(properties, copies)
@@ -271,7 +271,7 @@ class CodesApi:
         )
         return json_answer(_Fragments(plan.in_use, versions))
 
-    def _try(self, bucket: Bucket, setting: Setting) -> CodePlan:
+    def _preview(self, bucket: Bucket, setting: Setting) -> CodePlan:
         """Return the plan that a bucket would have with another setting."""
         properties = bucket.properties.with_documents(bucket.revision + 1, {CODE: setting.text})
         return self.plans.make(replace(bucket, properties=properties))
@@ -284,7 +284,7 @@ class CodesApi:
             raise Refused(_LESS_SAFE.code, why)
         forecast = await self.forecasts.forecast()
         if forecast and (why := await self.forecasts.in_thread(partial(forecast.overflow, plan))):
-            raise Refused(_NO_ROOM.code, f"{why} Make room first, or ask again with force.")
+            raise Refused(_NO_SPACE.code, f"{why} Make room first, or ask again with force.")
 
     async def _describe(self, buckets: list[Bucket]) -> list[_Code]:
         plans = [self.plans.make(bucket) for bucket in buckets]

@@ -68,12 +68,12 @@ class ConversionCapacity:
 
     async def plan_turn(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
         """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
-        look = partial(self._look, plan, fragment)
+        look = partial(self._read_local, plan, fragment)
         chunks, free, uses_reserve = await self.plans.records.preloader.call(look)
         fits = free is None or self._bytes_with(chunks) <= free
         return fits and not self.builder.was_refused(uses_reserve=uses_reserve), uses_reserve
 
-    def _look(self, plan: CodePlan, new: Fragment) -> tuple[int, int | None, bool]:
+    def _read_local(self, plan: CodePlan, new: Fragment) -> tuple[int, int | None, bool]:
         """Return the number of chunks to write, the free bytes, and whether these include the
         reserve.
 

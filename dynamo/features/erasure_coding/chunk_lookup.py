@@ -27,26 +27,26 @@ WINDOW = 256
 """How many chunks after the requested one a `FoundReply` covers."""
 
 
-class RowKeeper(Protocol):
-    """Repairs corrupt fragment rows. `FragmentMoving` implements it."""
+class RowRepairer(Protocol):
+    """Repairs corrupt fragment rows. `FragmentRebalance` implements it."""
 
     def look_at(self, bucket_id: bytes, row: bytes) -> None: ...
 
 
 @attrs.define(eq=False)
-class Finder:
+class ChunkLookup:
     """Handles `FindChunks` and `ListFragments`, reading on a worker thread."""
 
     view: ClusterView
     records: RecordStore
-    moving: RowKeeper
+    rebalance: RowRepairer
 
     async def find(self, op: FindChunks) -> FoundReply:
         corrupt: list[bytes] = []
         work = partial(self._find, op, self.view.layout.version, corrupt)
         reply = await self.records.preloader.call(work)
         for row in corrupt:
-            self.moving.look_at(op.bucket_id, row)
+            self.rebalance.look_at(op.bucket_id, row)
         return reply
 
     def describe(self, op: ListFragments) -> Deferred[FragmentsReply]:

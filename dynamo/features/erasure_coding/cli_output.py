@@ -39,7 +39,7 @@ def _read_age(text: str) -> int:
     return 0 if text == "0" else round(read_duration(text))
 
 
-def with_code(verb: Callable[..., Any]) -> Callable[..., Any]:
+def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the erasure coding options to a subcommand."""
     for option in (
         click.option(
@@ -61,8 +61,8 @@ def with_code(verb: Callable[..., Any]) -> Callable[..., Any]:
             "4+2. `off` brings full copies back.",
         ),
     ):
-        verb = option(verb)
-    return verb
+        command = option(command)
+    return command
 
 
 def take_code(options: dict[str, Any]) -> dict[str, Any]:

@@ -18,8 +18,8 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import (
     PAGE_ROWS,
-    Walk,
-    Walker,
+    Scan,
+    ScanningTask,
     read_page,
     read_versions,
     worst,
@@ -37,7 +37,7 @@ from dynamo.text.phrases import spoken_names
 
 
 @attrs.define(eq=False, slots=False)
-class Coding(Walker):
+class Conversion(ScanningTask):
     """The task that erasure-codes this member's replicas, and counts encoded and waiting bytes."""
 
     name = "coding"
@@ -51,33 +51,33 @@ class Coding(Walker):
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Update the totals for a committed record, and schedule its versions for encoding."""
-        walk, after = self.walks.get(plan.bucket_id), large_versions(key, new)
-        if walk is None:
+        scan, after = self.scans.get(plan.bucket_id), large_versions(key, new)
+        if scan is None:
             return
         totals = [self.totals.get(plan.bucket_id)]
-        if walk.cursor is not None and key < walk.cursor:
+        if scan.cursor is not None and key < scan.cursor:
             totals.append(self._counted[plan.bucket_id])
         for total in totals:
             if total is not None:
-                total.update(_count(walk.plan, after))
-                total.subtract(_count(walk.plan, large_versions(key, old)))
-        self.agenda.discard((plan.bucket_id, key))
-        self.troubles.pop((plan.bucket_id, key), None)
-        self._note(plan, key, after)
+                total.update(_count(scan.plan, after))
+                total.subtract(_count(scan.plan, large_versions(key, old)))
+        self.queue.discard((plan.bucket_id, key))
+        self.retries.pop((plan.bucket_id, key), None)
+        self._schedule(plan, key, after)
 
-    def walks_first(self) -> bool:
+    def scans_first(self) -> bool:
         return True  # The status needs the totals early.
 
-    def begin_walk(self, walk: Walk) -> None:
-        super().begin_walk(walk)
-        self._counted[walk.plan.bucket_id] = Counter()
+    def begin_scan(self, scan: Scan) -> None:
+        super().begin_scan(scan)
+        self._counted[scan.plan.bucket_id] = Counter()
 
-    def members_changed(self, walk: Walk) -> None:
-        if walk.why:
-            super().members_changed(walk)
+    def members_changed(self, scan: Scan) -> None:
+        if scan.why:
+            super().members_changed(scan)
 
-    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
-        records, plan = self.plans.records, walk.plan
+    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+        records, plan = self.plans.records, scan.plan
         await records.load_range(plan.bucket_id, start, PAGE_ROWS)
         # Reading in a commit job orders the page with the changes that `record_changed` counts.
         found, following = await records.submit(
@@ -85,7 +85,7 @@ class Coding(Walker):
         )
         for key, versions in found:
             self._counted[plan.bucket_id].update(_count(plan, versions))
-            self._note(plan, key, versions)
+            self._schedule(plan, key, versions)
         if following is None:
             self.totals[plan.bucket_id] = self._counted.pop(plan.bucket_id)
         return following
@@ -96,7 +96,7 @@ class Coding(Walker):
         if keys and not protocol.all_speak(CODED_FILES):
             old = spoken_names(hosts_of(protocol.members_before(CODED_FILES)))
             return dict.fromkeys(keys, Verdict("failed", f"{old} must run release 0.4 or later."))
-        verdicts = {key: found for key in keys if (found := self._hindrance(plan, key))}
+        verdicts = {key: found for key in keys if (found := self._find_blocker(plan, key))}
         keys = [key for key in keys if key not in verdicts]
         if not keys:
             return verdicts
@@ -109,13 +109,13 @@ class Coding(Walker):
         now_ms, due = self.agreed_clock.wall_ms(), []
         for key, versions in read.items():
             due += [(key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms]
-            self._note(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
+            self._schedule(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
         return verdicts | await self._code(plan, due)
 
-    def _hindrance(self, plan: CodePlan, key: bytes) -> Verdict | None:
+    def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
         """Return a verdict if a holder is down or joining, so that no replica can be freed."""
         holders = plan.holders(key)
-        if away := self.plans.away(holders):
+        if away := self.plans.down(holders):
             return wait_for(away)
         return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
 
@@ -125,10 +125,10 @@ class Coding(Walker):
         verdicts: dict[bytes, list[Verdict]] = {}
         kept: dict[bytes, list[str]] = {}
         for (key, version), verdict in zip(
-            due, await convert(self.asker, plan, files), strict=True
+            due, await convert(self.client, plan, files), strict=True
         ):
             verdicts.setdefault(key, []).append(verdict)
-            if verdict.word == "kept":
+            if verdict.outcome == "kept":
                 kept.setdefault(key, []).append(version.id)
         if not self.plans.are_current(plan.bucket_id, plan.terms):
             return {}  # The placement change triggers a scan, which finds them again.
@@ -138,7 +138,7 @@ class Coding(Walker):
                 self.record_changed(plan, key, old, new)
         return {key: worst(each) for key, each in verdicts.items()}
 
-    def _note(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
+    def _schedule(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
         """Queue a key for the time when its oldest replicated version is due for encoding."""
         due_ms = [_due_ms(plan, version) for version in versions if not version.coded]
         if due_ms and plan.k > 1:

@@ -37,7 +37,7 @@ class CodedDownloads:
             return copies, ()
         reader, plan = FragmentReader(self.readers, record_id, self.recent), plans.of(record_id[0])
         if not version.coded or plan is None:
-            return _Copies(copies, reader, None), ()
+            return _Replicas(copies, reader, None), ()
         holders, is_in_place = list(plan.holders(record_id[1])), self.is_in_place(plan)
         keepers = holders if is_in_place else plans.near(*record_id)
         count, cuts = -(-version.size // version.chunk_size), None
@@ -45,7 +45,7 @@ class CodedDownloads:
             up = sorted(filter(plans.view.is_healthy, holders), key=plans.view.name.__ne__)
             cuts = _CutSearch(reader, up[0] if up and is_in_place else None)
         if plan.k == 1:
-            return _Copies(copies, reader, cuts), keepers
+            return _Replicas(copies, reader, cuts), keepers
         last = (count - 1) // plan.k * plan.k
         return _Fragments(copies, reader, cuts, holders[: plan.k], last), keepers
 
@@ -65,7 +65,7 @@ class _CutSearch:
 
 
 @attrs.define(eq=False)
-class _Copies:
+class _Replicas:
     """Reads replicas, and falls back to fragments if the file has been encoded meanwhile."""
 
     copies: ChunkOrigin
@@ -94,7 +94,7 @@ class _Copies:
 
 
 @attrs.define(eq=False)
-class _Fragments(_Copies):
+class _Fragments(_Replicas):
     """Reads directly from the planned holders, and searches other members only after a miss."""
 
     holders: Sequence[str]
@@ -103,12 +103,12 @@ class _Fragments(_Copies):
     last_stripe: int
     """The approximate index of the first chunk in the last stripe."""
 
-    _is_astray: bool = False
+    _has_missed: bool = False
 
     async def fetch(self, span: ChunkSpan) -> bytes:
-        if not self._is_astray and (data := await self._ask_holders(span)) is not None:
+        if not self._has_missed and (data := await self._ask_holders(span)) is not None:
             return data
-        self._is_astray = True
+        self._has_missed = True
         return (await self.fetch_whole(span.digest))[span.start : span.stop]
 
     async def fetch_whole(self, digest: bytes) -> bytes:

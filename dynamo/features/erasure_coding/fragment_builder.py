@@ -15,7 +15,7 @@ from twisted.internet.defer import DeferredLock, DeferredSemaphore
 from dynamo.errors import DynamoError, MissingChunks, NotReady, Overloaded, StorageFull
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader, Readers
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.stripes import Made, Stripes
+from dynamo.features.erasure_coding.stripes import StripeChunk, Stripes
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.local import LocalReplica
@@ -59,7 +59,7 @@ class Build:
     """True if the build may use the disk reserve, because it replaces data on this disk."""
 
     asked_at: float = 0.0
-    made: list[Made] = attrs.field(factory=list)
+    made: list[StripeChunk] = attrs.field(factory=list)
     """The finished stripes, without their data."""
 
     written: list[bytes] = attrs.field(factory=list)
@@ -151,7 +151,7 @@ class Builder:
         numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
         build.made += await all_results(self._make(build, number) for number in numbers)
 
-    async def _make(self, build: Build, number: int) -> Made:
+    async def _make(self, build: Build, number: int) -> StripeChunk:
         """Compute or fetch the fragment's chunk of one stripe, and write it to disk."""
         view = self.readers.plans.view
         made = await self.stripes.make(build.reader, build.fragment, number)

@@ -30,7 +30,7 @@ from dynamo.features.erasure_coding.messages import (
 from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
-from dynamo.features.erasure_coding.scanner import AGENDA_MAX, REST_S
+from dynamo.features.erasure_coding.scanner import QUEUE_MAX, REST_S
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
@@ -46,11 +46,11 @@ from dynamo.runtime.outcomes import all_results
 BATCH = 128
 """Candidates per purge round."""
 
-LOOK_S = 2.0
+POLL_S = 2.0
 
 
 @attrs.define(eq=False, slots=False)
-class Freeing(Task):
+class FragmentCollector(Task):
     """The fragment garbage collection task and its request handlers."""
 
     name = "freeing"
@@ -59,7 +59,7 @@ class Freeing(Task):
     plans: Plans
     rounds: PurgeRounds
     responder: TombstoneResponder
-    doubted: dict[Content, int] = attrs.field(factory=dict, init=False)
+    candidates: dict[Content, int] = attrs.field(factory=dict, init=False)
     """Contents that no local version references, each with a sequence number that reveals whether
     it was added again during a round."""
 
@@ -69,25 +69,25 @@ class Freeing(Task):
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
-        self.idle_s = LOOK_S  # Poll until the first step has seen the buckets.
+        self.idle_s = POLL_S  # Poll until the first step has seen the buckets.
         self.plans.watchers.append(self._stay_awake)
 
     def _stay_awake(self) -> None:
-        self.idle_s = LOOK_S
+        self.idle_s = POLL_S
         self.wake()
 
     def progress(self) -> tuple[int, int]:
-        return self.freed, len(self.doubted)
+        return self.freed, len(self.candidates)
 
     def why_waiting(self) -> str:
         """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
         records = self.plans.records
         deleted = (self.plans.watched.keys() & records.buckets.gone.keys()) - self._unneeded
         if any(any(fragment_rows.rows_under(records.engine.view(), each)) for each in deleted) and (
-            why := self.rounds.why_waiting(self.plans.everybody(), needs_steady_ring=False)
+            why := self.rounds.why_waiting(self.plans.all_members(), needs_steady_ring=False)
         ):
             return why
-        return self._why_no_round(self.rounds.names()) if self.doubted else ""
+        return self._why_no_round(self.rounds.names()) if self.candidates else ""
 
     def _why_no_round(self, names: list[str]) -> str:
         is_mixed = not self.plans.view.protocol.all_speak(FULL_CLUSTERS)
@@ -100,19 +100,19 @@ class Freeing(Task):
         staying = [version.chunks for version in new.versions]
         for version in large_versions(key, old):
             if version.chunks not in staying and self._leads(plan.bucket_id, key):
-                self._doubt((plan.bucket_id, key, content_id(version.chunks)))
+                self._add_candidate((plan.bucket_id, key, content_id(version.chunks)))
 
-    async def take_names(self, op: NameFragments) -> YesReply:
+    async def receive_report(self, op: NameFragments) -> YesReply:
         """Add a holder's reported contents as candidates, unless a local version uses them."""
         if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} knows another ring, or other buckets.")
-        for content in await self._find_unnamed(list(op.contents)):
-            if not self._doubt(content):
+        for content in await self._find_unreferenced(list(op.contents)):
+            if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
         return YesReply()
 
     async def step(self) -> bool:
-        self.idle_s = LOOK_S if self.plans.watched else REST_S
+        self.idle_s = POLL_S if self.plans.watched else REST_S
         try:
             return await self._free_buckets() or await self._free_contents()
         except DynamoError:
@@ -122,17 +122,17 @@ class Freeing(Task):
         plan = self.plans.of(bucket_id)
         return plan is not None and self.plans.purge_leader(plan, key) == self.plans.view.name
 
-    def _doubt(self, content: Content) -> bool:
+    def _add_candidate(self, content: Content) -> bool:
         """Add a purge candidate. Return False if the list is full; holders report it again."""
-        if len(self.doubted) >= AGENDA_MAX and content not in self.doubted:
+        if len(self.candidates) >= QUEUE_MAX and content not in self.candidates:
             return False
         self._added += 1
-        self.doubted[content] = self._added
+        self.candidates[content] = self._added
         if content[0] not in self.plans.watched:
             self.plans.watch(content[0])
         return True
 
-    def _find_unnamed(self, contents: list[Content]) -> Deferred[list[Content]]:
+    def _find_unreferenced(self, contents: list[Content]) -> Deferred[list[Content]]:
         records = self.plans.records
 
         def find() -> list[Content]:
@@ -151,15 +151,15 @@ class Freeing(Task):
 
     async def _free_contents(self) -> bool:
         """Run one purge round. Return True if any candidate was purged or dismissed."""
-        if not self.doubted:
+        if not self.candidates:
             return False
         names = self.rounds.names()
         if why := self._why_no_round(names):
             raise NotReady(why)
-        taken = dict(islice(self.doubted.items(), BATCH))
+        taken = dict(islice(self.candidates.items(), BATCH))
         for content in taken:  # Rotate, so that failing candidates block no others.
-            self.doubted[content] = self.doubted.pop(content)
-        batch = await self._find_unnamed([each for each in taken if self._leads(*each[:2])])
+            self.candidates[content] = self.candidates.pop(content)
+        batch = await self._find_unreferenced([each for each in taken if self._leads(*each[:2])])
         settled = [content for content in taken if content not in batch]
         if not set(names).issuperset(self.plans.view.layout.removed):
             batch = await self.plans.records.preloader.call(partial(self._find_replaced, batch))
@@ -169,8 +169,8 @@ class Freeing(Task):
             freed = [batch[at] for at, *yes in gone if all(yes)]
             settled, self.freed = settled + freed, self.freed + len(freed)
         for content in settled:
-            if self.doubted[content] == taken[content]:
-                del self.doubted[content]
+            if self.candidates[content] == taken[content]:
+                del self.candidates[content]
         return bool(settled)
 
     # The participants' side.
@@ -222,7 +222,7 @@ class Freeing(Task):
                 return True
             else:
                 waiting.append(bucket_id)
-        if not waiting or plans.away(names := plans.everybody()):
+        if not waiting or plans.down(names := plans.all_members()):
             return False
         op, layout = BucketsFreed(tuple(waiting[:BATCH])), plans.view.layout
         replies = await all_results(plans.view.replica(name).call(op) for name in names)

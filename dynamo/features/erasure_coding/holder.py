@@ -25,7 +25,7 @@ from dynamo.features.erasure_coding.messages import (
 )
 from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
-from dynamo.features.erasure_coding.rebalance import FragmentMoving
+from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.hosts import spoken_member
@@ -54,7 +54,7 @@ class _Verification:
 
 
 @attrs.define(eq=False)
-class _Question:
+class _FileState:
     """One file of a request, with its local state and the response so far."""
 
     file: CodedFile
@@ -84,24 +84,24 @@ class Holder:
     plans: Plans
     builder: Builder
     capacity: ConversionCapacity
-    moving: FragmentMoving
+    rebalance: FragmentRebalance
     admission: AdmissionControl
     _verifications: BoundedMap[bytes, _Verification] = attrs.field(
         factory=lambda: BoundedMap(VERIFICATIONS_MAX)
     )
 
     def __attrs_post_init__(self) -> None:
-        self.moving.loss_watchers.append(self._verifications.clear)
+        self.rebalance.loss_watchers.append(self._verifications.clear)
         self.builder.watchers.append(self._note_built)
 
     async def keep(self, op: KeepFragments) -> KeepReply:
         """Build missing fragments for one time slice, and confirm those that are stored."""
         plan, records = self._require_terms(op), self.plans.records
-        questions = [self._question(plan, file) for file in op.files]
-        verifications = {each: self._find_verification(each) for each in questions if op.frees}
-        await records.preloader.call(partial(self._look, op, questions))
+        states = [self._file_state(plan, file) for file in op.files]
+        verifications = {each: self._find_verification(each) for each in states if op.frees}
+        await records.preloader.call(partial(self._read_local, op, states))
         until = self.builder.readers.clock.seconds() + SLICE_S
-        missing = [each for each in questions if not each.is_stored]
+        missing = [each for each in states if not each.is_stored]
         if op.is_sparing:
             await all_results(self._spare(op, each) for each in missing if each.other_rows)
         missing = [each for each in missing if each.answer != "waits"]
@@ -109,23 +109,23 @@ class Holder:
         await self._build(plan, [each for each in missing if each.answer != "no"])
         for each, verified in verifications.items():
             await self._read_back(each, verified, until)
-        await self._confirm(op, [each for each in questions if each.is_stored])
-        why = next((each.why for each in questions if each.answer == "no"), "")
+        await self._confirm(op, [each for each in states if each.is_stored])
+        why = next((each.why for each in states if each.answer == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
-        is_full = self.builder.is_full or any(each.lacks_space for each in questions)
-        return KeepReply(tuple([each.answer for each in questions]), why, share, is_full)
+        is_full = self.builder.is_full or any(each.lacks_space for each in states)
+        return KeepReply(tuple([each.answer for each in states]), why, share, is_full)
 
     async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
         """Take one step of a conversion that may use the last free space."""
         op = KeepFragments(turn.bucket_id, turn.terms, (turn.file,))
         plan, builds = self._require_terms(op), self.builder.builds
-        each = self._question(plan, turn.file)
+        each = self._file_state(plan, turn.file)
         if not turn.file.chunks:
             raise BadRequest("bad_fragment", "The list of the file's chunks is missing.")
-        await self.plans.records.preloader.call(partial(self._look, op, [each]))
+        await self.plans.records.preloader.call(partial(self._read_local, op, [each]))
         if each.is_stored:
             for row in each.other_rows if turn.step == "release" else ():
-                self.moving.look_at(op.bucket_id, row)
+                self.rebalance.look_at(op.bucket_id, row)
             return KeepReply(("yes",))
         if each.row not in builds:
             why = await self.capacity.why_too_large(plan, each.other_rows)
@@ -138,13 +138,13 @@ class Holder:
             await self._build(plan, [each])
         return KeepReply(("yes" if each.is_stored else each.answer,))
 
-    async def _admit(self, plan: CodePlan, op: KeepFragments, questions: list[_Question]) -> None:
+    async def _admit(self, plan: CodePlan, op: KeepFragments, states: list[_FileState]) -> None:
         """Begin the conversions for which there is ample space, and refuse the others.
 
         A lost fragment is always rebuilt, and so is any fragment of a file without redundancy.
         """
         view, records, builds = self.plans.view, self.plans.records, self.builder.builds
-        new = [q for q in questions if q.file.chunks and q.row not in builds]
+        new = [q for q in states if q.file.chunks and q.row not in builds]
         if not (new := [each for each in new if op.frees or each.other_rows]):
             return
         why = await self.capacity.why_too_large(plan, [r for q in new for r in q.other_rows])
@@ -158,7 +158,7 @@ class Holder:
             else:
                 self._find_build(plan, each)
 
-        async def refuse(each: _Question) -> None:
+        async def refuse(each: _FileState) -> None:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, each.file.key))
             if op.frees or await reader.has_spare(each.file.chunks[0]):
                 each.answer, each.lacks_space = "no", True
@@ -171,18 +171,18 @@ class Holder:
             raise NotReady(f"{view.name} knows another ring, or another code of the bucket.")
         return plan
 
-    def _question(self, plan: CodePlan, file: CodedFile) -> _Question:
+    def _file_state(self, plan: CodePlan, file: CodedFile) -> _FileState:
         index = plan.holders(file.key).get(self.plans.view.name)
         if index is None or (file.chunks and content_id(file.chunks) != file.content):
             raise BadRequest("bad_fragment", "This member holds no fragment of such a file.")
         row = fragment_rows.row_of(plan.bucket_id, file.key, file.content, plan.k, index)
-        return _Question(file, index, row)
+        return _FileState(file, index, row)
 
-    def _look(self, op: KeepFragments, questions: list[_Question]) -> None:
+    def _read_local(self, op: KeepFragments, states: list[_FileState]) -> None:
         """Fill in the locally stored fragments of each file. Thread-safe."""
         records = self.plans.records
         view = records.engine.view()
-        for each in questions:
+        for each in states:
             prefix = fragment_rows.prefix_of(op.bucket_id, each.file.key, each.file.content)
             each.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != each.row]
             fragment = fragment_rows.read_sound_row(view, each.row)
@@ -191,48 +191,48 @@ class Holder:
             if op.frees and records.missing_chunks(each.chunks):
                 each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
 
-    async def _spare(self, op: KeepFragments, question: _Question) -> None:
+    async def _spare(self, op: KeepFragments, state: _FileState) -> None:
         """Defer building a second fragment of a file, unless the file has no redundancy left."""
-        file = question.file
-        if file.chunks and question.row not in self.builder.builds:
+        file = state.file
+        if file.chunks and state.row not in self.builder.builds:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
             if await reader.has_spare(file.chunks[0]):
-                question.answer = "waits"
+                state.answer = "waits"
 
-    def _find_verification(self, question: _Question) -> _Verification:
+    def _find_verification(self, state: _FileState) -> _Verification:
         """Return the verification that a request continues, or a new one."""
-        now, found = self.builder.readers.clock.seconds(), self._verifications.get(question.row)
-        if found is None or question.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
+        now, found = self.builder.readers.clock.seconds(), self._verifications.get(state.row)
+        if found is None or state.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
             found = _Verification(now)
-        self._verifications[question.row], found.asked_at = found, now
+        self._verifications[state.row], found.asked_at = found, now
         return found
 
     def _note_built(self, build: Build) -> None:
         if build.row in self._verifications:
             self._verifications[build.row].chunks = inf
 
-    async def _read_back(self, question: _Question, verified: _Verification, until: float) -> None:
+    async def _read_back(self, state: _FileState, verified: _Verification, until: float) -> None:
         """Verify a stored fragment's chunks until the deadline. Defer the answer if unfinished."""
         view, clock = self.plans.view, self.builder.readers.clock
-        while question.answer != "no" and (done := verified.chunks) < len(question.chunks):
+        while state.answer != "no" and (done := verified.chunks) < len(state.chunks):
             if clock.seconds() >= until:
-                question.is_stored = False
+                state.is_stored = False
                 return
             try:
-                await view.replica(view.name).read_chunk(question.chunks[int(done)])
+                await view.replica(view.name).read_chunk(state.chunks[int(done)])
                 verified.chunks = max(verified.chunks, done + 1)
             except DynamoError as error:
-                question.answer, question.why = "no", str(error)
+                state.answer, state.why = "no", str(error)
 
-    async def _build(self, plan: CodePlan, questions: list[_Question]) -> None:
+    async def _build(self, plan: CodePlan, states: list[_FileState]) -> None:
         clock = self.builder.readers.clock
         work, until = Poll[bytes, None](clock), clock.seconds() + SLICE_S
-        for each in questions:
+        for each in states:
             each.build = self._find_build(plan, each)
             if each.build is not None:
                 work.ask(each.row, Deferred.fromCoroutine(self.builder.advance(each.build, until)))
         await work.wait(SLICE_S)
-        for each in questions:
+        for each in states:
             if each.build is None:
                 continue
             error = each.build.error
@@ -240,36 +240,36 @@ class Holder:
                 each.answer, each.why = "lost" if isinstance(error, FileLost) else "no", str(error)
             each.is_stored = each.build.is_stored
 
-    def _find_build(self, plan: CodePlan, question: _Question) -> Build | None:
+    def _find_build(self, plan: CodePlan, state: _FileState) -> Build | None:
         """Find or start the build of a missing fragment. On failure, set the file's answer."""
-        file, build = question.file, self.builder.builds.get(question.row)
+        file, build = state.file, self.builder.builds.get(state.row)
         if build is not None:
             return build
         if not file.chunks:
-            question.answer = "list"
+            state.answer = "list"
         else:
             try:
-                return self.builder.begin(plan, question.row, question.fragment(plan))
+                return self.builder.begin(plan, state.row, state.fragment(plan))
             except DynamoError as error:
-                question.answer, question.why = "no", str(error)
+                state.answer, state.why = "no", str(error)
         return None
 
-    async def _confirm(self, op: KeepFragments, questions: list[_Question]) -> None:
+    async def _confirm(self, op: KeepFragments, states: list[_FileState]) -> None:
         """Confirm the rows that still exist after all previously submitted jobs."""
         records = self.plans.records
-        for each in questions:
+        for each in states:
             records.watches.key_touched(op.bucket_id, each.file.key)
         are_there = await records.submit(
-            lambda txn, _: [fragment_rows.has_row(txn, each.row) for each in questions],
+            lambda txn, _: [fragment_rows.has_row(txn, each.row) for each in states],
             frees_space=True,
         )
         self._require_terms(op)
-        for each, is_there in zip(questions, are_there, strict=True):
+        for each, is_there in zip(states, are_there, strict=True):
             if each.answer == "no":
                 self._verifications.pop(each.row, None)
-                self.moving.look_at(op.bucket_id, each.row)
+                self.rebalance.look_at(op.bucket_id, each.row)
             elif is_there:
                 each.answer = "yes"
                 # Free the superseded fragments soon, before the disk fills up.
                 for row in each.other_rows if each.build is not None else ():
-                    self.moving.look_at(op.bucket_id, row)
+                    self.rebalance.look_at(op.bucket_id, row)

@@ -29,7 +29,7 @@ TOO_FEW = "Too few fragments are left of a file."
 class Verdict(NamedTuple):
     """The combined response of a file's holders."""
 
-    word: Literal["kept", "later", "away", "lost", "failed"]
+    outcome: Literal["kept", "later", "away", "lost", "failed"]
     """`kept`: all confirmed. `later`: some are still working. `away`: blocked by a down holder."""
 
     why: str = ""
@@ -42,7 +42,7 @@ def wait_for(names: Sequence[str]) -> Verdict:
 
 
 @attrs.define(eq=False)
-class Asker:
+class HolderClient:
     """Sends `KeepFragments` for one background task."""
 
     plans: Plans
@@ -62,7 +62,7 @@ class Asker:
     ) -> list[Verdict]:
         """Ask the holders that are up, and return a verdict for each file."""
         holders = [plan.holders(file.key).keys() for file in files]
-        away = [self.plans.away(names) for names in holders]
+        away = [self.plans.down(names) for names in holders]
         first = [(names & self.full).difference(away[at]) for at, names in enumerate(holders)]
         answers: list[dict[Answer, list[str]]] = [{} for _ in files]
         ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
@@ -92,7 +92,7 @@ class Asker:
             await all_results(ask_holder(*whom, asked[whom]) for whom in sorted(asked))
         verdicts = [_judge(*each, plan.terms.holders) for each in zip(answers, away, strict=True)]
         for each, verdict in zip(ids, verdicts, strict=True):
-            if verdict.word == "later":
+            if verdict.outcome == "later":
                 self._attempts[each] = begun[each]
         return verdicts
 

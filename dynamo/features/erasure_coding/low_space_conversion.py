@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dynamo.errors import DynamoError, PeerBroke
-from dynamo.features.erasure_coding.holder_client import Asker, Verdict
+from dynamo.features.erasure_coding.holder_client import HolderClient, Verdict
 from dynamo.features.erasure_coding.messages import Answer, BuildInTurn, CodedFile, TurnStep
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.interfaces import ClusterView
@@ -19,14 +19,16 @@ from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 
-async def convert(asker: Asker, plan: CodePlan, files: Sequence[CodedFile]) -> list[Verdict]:
+async def convert(
+    client: HolderClient, plan: CodePlan, files: Sequence[CodedFile]
+) -> list[Verdict]:
     """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
-    view, verdicts = asker.plans.view, await asker.ask(plan, files, frees=True)
-    if not (asker.full and view.protocol.all_speak(FULL_CLUSTERS)):
+    view, verdicts = client.plans.view, await client.ask(plan, files, frees=True)
+    if not (client.full and view.protocol.all_speak(FULL_CLUSTERS)):
         return verdicts
     has_worked = False
     for at, file in enumerate(files):
-        if verdicts[at].word == "failed" and asker.full.intersection(plan.holders(file.key)):
+        if verdicts[at].outcome == "failed" and client.full.intersection(plan.holders(file.key)):
             with suppress(DynamoError):  # The failed file is retried later.
                 has_worked = has_worked or await _take_turns(view, plan, file)
             if has_worked:

@@ -96,7 +96,7 @@ class Plans(CodedBuckets):
         names = (name for name in self.owners(plan, key) if name not in removed)
         return next(names, None) or next(iter(plan.holders(key)))
 
-    def away(self, names: Iterable[str]) -> list[str]:
+    def down(self, names: Iterable[str]) -> list[str]:
         """Return the members in `names` that are not healthy."""
         return [name for name in names if not self.view.is_healthy(name)]
 
@@ -113,7 +113,7 @@ class Plans(CodedBuckets):
                 found += ring.members_of(host_of(name))
         return list(dict.fromkeys(found))
 
-    def everybody(self) -> list[str]:
+    def all_members(self) -> list[str]:
         """Return the members of both rings, except those that are down and being removed."""
         view = self.view
         rings = filter(None, (view.ring, view.second_ring))

@@ -64,18 +64,18 @@ class RecentChunks:
         """Cache a chunk in spare memory for at most `RECENT_S`, evicting the oldest if needed."""
         if digest in self._chunks:
             return
-        while self._size >= RECENT_BYTES_MAX or not (room := self.budget.try_spare(len(data))):
+        while self._size >= RECENT_BYTES_MAX or not (memory := self.budget.try_spare(len(data))):
             if not self._chunks:
                 return
             self._drop_oldest()
-        self._chunks[digest], self._size = (data, room), self._size + len(data)
+        self._chunks[digest], self._size = (data, memory), self._size + len(data)
         if self._timer is None:
             self._timer = self.clock.callLater(RECENT_S, self._clear)
 
     def _drop_oldest(self) -> None:
-        data, room = self._chunks.pop(next(iter(self._chunks)))
+        data, memory = self._chunks.pop(next(iter(self._chunks)))
         self._size -= len(data)
-        room.free()
+        memory.free()
 
     def _clear(self) -> None:
         self._timer = None
@@ -159,7 +159,7 @@ class FragmentReader:
                 await self._search_near(lacking[0])
                 await self._gather(lacking, have, SILENT_S)
                 if lacking[0] not in have:
-                    await self._try_everybody(lacking[0], have)
+                    await self._try_all_members(lacking[0], have)
         return [have[digest] for digest in digests]
 
     async def read(self, digest: bytes) -> bytes | None:
@@ -198,22 +198,22 @@ class FragmentReader:
         """Return True if the file with this chunk would survive another failure."""
         plans = self.shared.plans
         near = plans.near(*self.record_id)
-        await self._search(digest, set(near).difference(plans.away(near)), SEARCH_S)
+        await self._search(digest, set(near).difference(plans.down(near)), SEARCH_S)
         return self.spare is not None and self.spare > 0
 
     async def _search_near(self, digest: bytes) -> None:
         plans = self.shared.plans
         near = plans.near(*self.record_id)
-        self._silent.update(plans.away(near))
+        self._silent.update(plans.down(near))
         await self._search(digest, set(near) - self._silent, SEARCH_S)
 
-    async def _try_everybody(self, digest: bytes, have: dict[bytes, bytes]) -> None:
+    async def _try_all_members(self, digest: bytes, have: dict[bytes, bytes]) -> None:
         """Make the final attempt for a chunk, with all members and the full timeout, or raise."""
         plans, timeout = self.shared.plans, self.shared.timeout
         self._silent.clear()
-        everybody = set(plans.everybody())
+        all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
-        layouts = await self._search(digest, everybody, timeout)
+        layouts = await self._search(digest, all_members, timeout)
         await self._gather([digest], have, timeout)
         if digest not in have:
             # If layouts differ, a fragment may have moved between two responses.

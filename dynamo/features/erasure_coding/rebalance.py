@@ -21,7 +21,7 @@ from dynamo.features.erasure_coding.low_space_conversion import convert
 from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.scanner import BATCH, Walk, Walker, worst
+from dynamo.features.erasure_coding.scanner import BATCH, Scan, ScanningTask, worst
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -31,17 +31,17 @@ from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import all_results
 
 PAGE_ROWS = 8 * BATCH
-NAMING_S = 2.0
+REPORT_DELAY_S = 2.0
 """Seconds for which reports of new fragments are delayed, so that they are batched."""
 
-MENDED_AT_ONCE = 16
+REPAIRED_AT_ONCE = 16
 """The limit on chunks that one step reconstructs per fragment."""
 
 LOST_MAX = 10_000
 
 
 @attrs.frozen
-class _Kept:
+class _LocalFragment:
     """A fragment on this disk."""
 
     row: bytes
@@ -56,7 +56,7 @@ class _Kept:
 
 
 @attrs.define(eq=False, slots=False)
-class FragmentMoving(Walker):
+class FragmentRebalance(ScanningTask):
     """The task that repairs this member's fragments, and hands over misplaced ones."""
 
     name = "fragments"
@@ -79,17 +79,17 @@ class FragmentMoving(Walker):
         self.wake()
 
     def chunk_lost(self, digest: bytes) -> None:
-        if self.walks and digest not in self._lost:
+        if self.scans and digest not in self._lost:
             self._lost[digest] = None
             for watcher in self.loss_watchers:
                 watcher()
-            for bucket_id in self.walks:  # No index leads from a chunk to its fragment.
-                self.walk_again(bucket_id)
+            for bucket_id in self.scans:  # No index leads from a chunk to its fragment.
+                self.rescan(bucket_id)
 
     def why_staying(self) -> str:
         for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
             plan = self.plans.of(bucket_id)
-            if plan is None or not self.is_through(plan):
+            if plan is None or not self.is_finished(plan):
                 why = self.why_waiting(bucket_id)
                 return f"This node must first hand over its fragments of coded files. {why}".strip()
         return ""
@@ -102,8 +102,8 @@ class FragmentMoving(Walker):
         is_measuring = await self.meter.step()
         return await super().step() or is_measuring
 
-    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
-        records, bucket_id = self.plans.records, walk.plan.bucket_id
+    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+        records, bucket_id = self.plans.records, scan.plan.bucket_id
 
         def read() -> list[bytes]:
             rows = fragment_rows.rows_under(records.engine.view(), bucket_id, start)
@@ -127,8 +127,8 @@ class FragmentMoving(Walker):
         results.append(dict.fromkeys(corrupt if why else (), Verdict("failed", why)))
         lacking = {each.row: each.lacking for each in found if each.lacking}
         own = [row for row in lacking if row not in surplus]
-        results.append({row: await self._mend(plan, rows[row], lacking[row]) for row in own})
-        results.append(await self._name(plan, rows))
+        results.append({row: await self._reconstruct(plan, rows[row], lacking[row]) for row in own})
+        results.append(await self._report(plan, rows))
         return {
             row: worst([each[row] for each in results if row in each])
             for row in {row for each in results for row in each}
@@ -138,16 +138,16 @@ class FragmentMoving(Walker):
         bucket_id = build.plan.bucket_id
         if bucket_id not in self.plans.watched:
             self.plans.watch(bucket_id)
-        self.add((bucket_id, build.row), self.clock.seconds() + NAMING_S)
+        self.add((bucket_id, build.row), self.clock.seconds() + REPORT_DELAY_S)
 
-    def _read(self, rows: list[bytes]) -> tuple[list[_Kept], list[bytes]]:
+    def _read(self, rows: list[bytes]) -> tuple[list[_LocalFragment], list[bytes]]:
         """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
         records, found, chunks = self.plans.records, [], 0
         view = records.engine.view()
         for at, row in enumerate(rows):
             fragment = fragment_rows.read_sound_row(view, row)
             if fragment is None:
-                found += [_Kept(row, None, [], False)] * fragment_rows.has_row(view, row)
+                found += [_LocalFragment(row, None, [], False)] * fragment_rows.has_row(view, row)
                 continue
             chunks += len(fragment.chunks)
             if found and chunks > CHUNKS_AT_ONCE:
@@ -155,7 +155,7 @@ class FragmentMoving(Walker):
             own = fragment.own_chunks
             lacking = [n for n, d in enumerate(own) if d in self._lost or not records.chunks.has(d)]
             is_counted = all(chunk_references.references(view, digest) for digest in own)
-            found.append(_Kept(row, fragment, lacking, is_counted))
+            found.append(_LocalFragment(row, fragment, lacking, is_counted))
         return found, []
 
     async def _hand_over(
@@ -164,20 +164,20 @@ class FragmentMoving(Walker):
         """Have the planned holders build their fragments, then delete the `surplus` rows."""
         plans, verdicts, files = self.plans, {}, {}
         for row, fragment in surplus.items():
-            if away := plans.away(plan.holders(fragment.key)):
+            if away := plans.down(plan.holders(fragment.key)):
                 verdicts[row] = wait_for(away)
             else:
                 files[row] = CodedFile(
                     fragment.key, fragment_rows.split_row(row)[0], fragment.chunks
                 )
-        asked = await convert(self.asker, plan, list(files.values()))
+        asked = await convert(self.client, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
             return {}  # Under the new parameters, this member may have confirmed these rows.
         freed = []
         for (row, file), verdict in zip(files.items(), asked, strict=True):
-            if verdict.word == "kept" and plans.are_members(plan.holders(file.key)):
+            if verdict.outcome == "kept" and plans.are_members(plan.holders(file.key)):
                 freed.append(row)
-            verdicts[row] = _unreadable(plan, file.key) if verdict.word == "lost" else verdict
+            verdicts[row] = _unreadable(plan, file.key) if verdict.outcome == "lost" else verdict
         if freed:
             await plans.records.submit(partial(_delete_rows, freed), frees_space=True)
         return verdicts
@@ -188,20 +188,20 @@ class FragmentMoving(Walker):
         The key of a corrupt row is unknown. Members that are down check when they return.
         """
         view, op = self.plans.view, FragmentsLost(plan.bucket_id)
-        names = filter(view.is_healthy, self.plans.everybody())
+        names = filter(view.is_healthy, self.plans.all_members())
         try:
             await all_results(view.replica(name).call(op) for name in names)
         except DynamoError as error:
             return str(error)
         return ""
 
-    async def _mend(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
+    async def _reconstruct(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
         """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
         records, own = self.plans.records, fragment.own_chunks
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
-        mended = lost = 0
+        repaired = lost = 0
         for number in lacking:
-            if MENDED_AT_ONCE in (mended, lost):
+            if REPAIRED_AT_ONCE in (repaired, lost):
                 break
             await self.give_way()
             try:
@@ -212,18 +212,18 @@ class FragmentMoving(Walker):
             except (StorageFault, Overloaded) as error:
                 return Verdict("failed", str(error))
             else:
-                mended += 1
+                repaired += 1
                 self._lost.pop(own[number], None)
                 records.free([own[number]])  # In case the fragment was purged meanwhile.
-        if mended == MENDED_AT_ONCE:
+        if repaired == REPAIRED_AT_ONCE:
             return Verdict("later")
         return Verdict("lost", TOO_FEW) if lost else Verdict("kept")
 
-    async def _name(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
+    async def _report(self, plan: CodePlan, rows: dict[bytes, Fragment]) -> dict[bytes, Verdict]:
         """Report fragments to their purge leaders. Return verdicts for failed reports."""
         plans, verdicts = self.plans, {}
-        if (away := plans.away(plans.everybody())) and plan.bucket_id in self.walks:
-            self.walks[plan.bucket_id].awaited.update(away)
+        if (away := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
+            self.scans[plan.bucket_id].awaited.update(away)
         is_mixed = not plans.view.protocol.all_speak(FULL_CLUSTERS)
         if away or (is_mixed and plans.view.layout.stage != "steady"):
             return {}  # Nothing can be purged now, and a walk follows when it can.
@@ -257,7 +257,7 @@ def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) ->
         fragment_rows.delete_fragment(txn, effects, row)
 
 
-def _repair_rows(damaged: list[_Kept], txn: Transaction, effects: CommitEffects) -> None:
+def _repair_rows(damaged: list[_LocalFragment], txn: Transaction, effects: CommitEffects) -> None:
     """Restore lost reference counts, and delete corrupt rows so that they are rebuilt."""
     for each in damaged:
         fragment = fragment_rows.read_sound_row(txn, each.row)

@@ -11,13 +11,19 @@ import attrs
 from dynamo.features.erasure_coding.holder_client import Verdict
 from dynamo.features.erasure_coding.messages import CodedFile
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.scanner import Walk, Walker, read_page, read_versions, worst
+from dynamo.features.erasure_coding.scanner import (
+    Scan,
+    ScanningTask,
+    read_page,
+    read_versions,
+    worst,
+)
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
 
 
 @attrs.define(eq=False, slots=False)
-class Rebuilding(Walker):
+class FragmentRepair(ScanningTask):
     """The task that checks the fragments of the files that this member owns."""
 
     name = "rebuilding"
@@ -27,32 +33,32 @@ class Rebuilding(Walker):
         known = [version.chunks for version in old.versions if version.coded]
         if any(version.coded and version.chunks not in known for version in new.versions):
             self.add((plan.bucket_id, key))
-        elif (plan.bucket_id, key) in self.troubles:
+        elif (plan.bucket_id, key) in self.retries:
             self.add((plan.bucket_id, key))  # A lost file may have been deleted.
 
     def lost(self, bucket_id: bytes) -> set[bytes]:
         """Return the keys that have too few fragments left in the whole cluster."""
-        lost = (item for item, (_, verdict) in self.troubles.items() if verdict.word == "lost")
+        lost = (item for item, (_, verdict) in self.retries.items() if verdict.outcome == "lost")
         return {key for bucket, key in lost if bucket == bucket_id}
 
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True until all recoverable fragments are confirmed on the running holders."""
-        walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
-        if walk is None or walk.plan.terms != plan.terms or self._members != self._healthy():
+        scan, bucket_id = self.scans.get(plan.bucket_id), plan.bucket_id
+        if scan is None or scan.plan.terms != plan.terms or self._members != self._healthy():
             return True
-        is_due = walk.cursor is not None or walk.is_overflown or walk.due <= self.clock.seconds()
-        if is_due or any(map(self.plans.view.is_healthy, walk.awaited)):
+        is_due = scan.cursor is not None or scan.has_overflowed or scan.due <= self.clock.seconds()
+        if is_due or any(map(self.plans.view.is_healthy, scan.awaited)):
             return True
         lost = self.lost(bucket_id)
-        given_up = sum((bucket_id, key) in self.agenda.due for key in lost)
-        is_at_work = not lost.issuperset(self._at_work.get(bucket_id, ()))
-        return is_at_work or self.agenda.counts[bucket_id] > given_up
+        given_up = sum((bucket_id, key) in self.queue.due for key in lost)
+        is_at_work = not lost.issuperset(self._in_progress.get(bucket_id, ()))
+        return is_at_work or self.queue.counts[bucket_id] > given_up
 
     def is_restoring(self) -> bool:
         return self.is_busy()
 
-    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
-        records, bucket_id = self.plans.records, walk.plan.bucket_id
+    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
+        records, bucket_id = self.plans.records, scan.plan.bucket_id
         found, following = await records.preloader.call(
             lambda: read_page(records.engine.view(), bucket_id, start)
         )
@@ -75,7 +81,7 @@ class Rebuilding(Walker):
         ]
         verdicts = {key: [Verdict("later")] for key in keys if key not in read}
         for file, verdict in zip(
-            files, await self.asker.ask(plan, files, frees=False), strict=True
+            files, await self.client.ask(plan, files, frees=False), strict=True
         ):
             verdicts.setdefault(file.key, []).append(verdict)
         return {key: worst(each) for key, each in verdicts.items()}

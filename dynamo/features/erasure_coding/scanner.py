@@ -2,7 +2,7 @@
 
 Nothing of their work is stored. A *walk* through a bucket finds it again: after a start, when the
 terms of the bucket change, when a member comes, goes or has restarted, and twice a day. What a walk
-finds, or a commit brings in between, waits on an `Agenda`.
+finds, or a commit brings in between, waits on an `WorkQueue`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.bounds import backoff
-from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, Asker, Verdict
+from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, HolderClient, Verdict
 from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
@@ -26,13 +26,13 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys
 
-WALK_S = 12 * 3600.0
+SCAN_INTERVAL_S = 12 * 3600.0
 """The interval of periodic scans, in seconds."""
 
 OVERFLOW_S = 60.0
 """The minimum delay before a scan recovers work that overflowed the queue, in seconds."""
 
-LOOK_S, REST_S = 1.0, 3600.0
+POLL_S, REST_S = 1.0, 3600.0
 """An idle task's polling interval in seconds, with and without erasure-coded buckets."""
 
 RESTARTS_S = 5.0
@@ -41,10 +41,10 @@ RESTARTS_S = 5.0
 RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
 """Retry backoff in seconds: initial, maximum, and maximum for lost files."""
 
-TROUBLES_MAX, TROUBLED_S = 1000, 300.0
+RETRIES_MAX, RETRY_SCAN_S = 1000, 300.0
 """The limit on failed items in the queue, and the delay before a scan retries the excess."""
 
-AGENDA_MAX = 50_000
+QUEUE_MAX = 50_000
 BATCH = 32
 PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
 
@@ -56,7 +56,7 @@ Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
 
 
 @attrs.define(eq=False)
-class Agenda:
+class WorkQueue:
     """A priority queue of distinct items, ordered by due time."""
 
     due: dict[Item, float] = attrs.field(factory=dict)
@@ -100,7 +100,7 @@ class Agenda:
 
 
 @attrs.define(eq=False)
-class Walk:
+class Scan:
     """A task's scan state for one bucket under one placement."""
 
     plan: CodePlan
@@ -110,7 +110,7 @@ class Walk:
     due: float = 0.0
     """When the next scan is due."""
 
-    is_overflown: bool = False
+    has_overflowed: bool = False
     """True if the queue has dropped work since the last scan began."""
 
     why: str = ""
@@ -121,7 +121,7 @@ class Walk:
 
 
 @attrs.define(eq=False, slots=False)
-class Walker(Task):
+class ScanningTask(Task):
     """A task that scans buckets for work, and processes it in batches."""
 
     busy_s = 0.001
@@ -130,140 +130,140 @@ class Walker(Task):
     plans: Plans
     clock: IReactorTime
     done: int = attrs.field(default=0, init=False)
-    agenda: Agenda = attrs.field(factory=Agenda, init=False)
-    walks: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
-    troubles: dict[Item, tuple[int, Verdict]] = attrs.field(factory=dict, init=False)
+    queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
+    scans: dict[bytes, Scan] = attrs.field(factory=dict, init=False)
+    retries: dict[Item, tuple[int, Verdict]] = attrs.field(factory=dict, init=False)
     """Items awaiting a retry, with their failure count and last verdict."""
 
-    _walking: dict[bytes, Walk] = attrs.field(factory=dict, init=False)
-    _at_work: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
+    _scanning: dict[bytes, Scan] = attrs.field(factory=dict, init=False)
+    _in_progress: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
     _has_retried: bool = attrs.field(default=False, init=False)
     _known: object = attrs.field(default=None, init=False)
     _members: object = attrs.field(default=None, init=False)
     _looked: tuple[float, int] = attrs.field(default=(-inf, 0), init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.asker, self.idle_s = Asker(self.plans), LOOK_S
+        self.client, self.idle_s = HolderClient(self.plans), POLL_S
         self.plans.watchers.append(self.wake)
 
     @abstractmethod
-    async def walk_on(self, walk: Walk, start: bytes) -> bytes | None:
+    async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
         """Queue the work in one page of a bucket. Return the next page's start, or None."""
 
     @abstractmethod
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         """Process a batch of items. Those without a verdict are finished."""
 
-    def walks_first(self) -> bool:
+    def scans_first(self) -> bool:
         """Return True if scanning takes priority over queued work."""
         return False
 
-    def begin_walk(self, walk: Walk) -> None:
-        walk.cursor, walk.due = b"", self.clock.seconds() + WALK_S
-        walk.is_overflown, walk.why, walk.awaited = False, "", set()
-        self._walking[walk.plan.bucket_id] = walk
+    def begin_scan(self, scan: Scan) -> None:
+        scan.cursor, scan.due = b"", self.clock.seconds() + SCAN_INTERVAL_S
+        scan.has_overflowed, scan.why, scan.awaited = False, "", set()
+        self._scanning[scan.plan.bucket_id] = scan
 
-    def walk_again(self, bucket_id: bytes) -> None:
+    def rescan(self, bucket_id: bytes) -> None:
         """Schedule a full scan of a bucket, after any scan in progress."""
-        if (walk := self.walks.get(bucket_id)) is not None:
-            walk.due = 0.0
+        if (scan := self.scans.get(bucket_id)) is not None:
+            scan.due = 0.0
             self.wake()
 
     def hurry(self) -> None:
-        for walk in self.walks.values():
-            walk.due = 0.0
+        for scan in self.scans.values():
+            scan.due = 0.0
 
-    def members_changed(self, walk: Walk) -> None:
+    def members_changed(self, scan: Scan) -> None:
         """Have a bucket walked again, because a member may have come back or lost its disk."""
-        walk.due = 0.0
+        scan.due = 0.0
 
     async def step(self) -> bool:
-        self.idle_s = LOOK_S if self.plans.watched else REST_S
-        if not (self.plans.watched or self.walks):
+        self.idle_s = POLL_S if self.plans.watched else REST_S
+        if not (self.plans.watched or self.scans):
             return False
         self._notice_changes()
         now = self.clock.seconds()
-        first = self.agenda.first(now)
+        first = self.queue.first(now)
         # Retries alternate with scanning, so that failing items cannot starve it.
-        is_due = first is not None and not (self._has_retried and first in self.troubles)
+        is_due = first is not None and not (self._has_retried and first in self.retries)
         self._has_retried = False
-        for walk in () if is_due or self._walking else self.walks.values():
-            if walk.due <= now:
-                self.begin_walk(walk)
-        if self._walking and (self.walks_first() or not is_due):
-            bucket_id, walk = next(iter(self._walking.items()))
-            walk.cursor = await self.walk_on(walk, walk.cursor or b"")
-            del self._walking[bucket_id]
-            if walk.cursor is not None:
-                self._walking[bucket_id] = walk  # Round-robin between buckets.
+        for scan in () if is_due or self._scanning else self.scans.values():
+            if scan.due <= now:
+                self.begin_scan(scan)
+        if self._scanning and (self.scans_first() or not is_due):
+            bucket_id, scan = next(iter(self._scanning.items()))
+            scan.cursor = await self.scan_page(scan, scan.cursor or b"")
+            del self._scanning[bucket_id]
+            if scan.cursor is not None:
+                self._scanning[bucket_id] = scan  # Round-robin between buckets.
             return True
-        self._has_retried = first in self.troubles
-        await self._work_off(self.agenda.take(now))
+        self._has_retried = first in self.retries
+        await self._process(self.queue.take(now))
         return first is not None
 
     def add(self, item: Item, due: float = 0.0) -> None:
         """Queue an item. If the queue is full, schedule a scan to find it again."""
-        now, walk = self.clock.seconds(), self.walks.get(item[0])
-        room = AGENDA_MAX if due <= now else AGENDA_MAX * 4 // 5
-        if len(self.agenda.due) < room or item in self.agenda.due:
-            self.agenda.add(item, max(due, now))
-        elif walk is not None:
-            walk.due, walk.is_overflown = min(walk.due, max(due, now + OVERFLOW_S)), True
+        now, scan = self.clock.seconds(), self.scans.get(item[0])
+        limit = QUEUE_MAX if due <= now else QUEUE_MAX * 4 // 5
+        if len(self.queue.due) < limit or item in self.queue.due:
+            self.queue.add(item, max(due, now))
+        elif scan is not None:
+            scan.due, scan.has_overflowed = min(scan.due, max(due, now + OVERFLOW_S)), True
 
-    def is_through(self, plan: CodePlan) -> bool:
+    def is_finished(self, plan: CodePlan) -> bool:
         """Return True if the bucket was scanned under this plan and has no work left."""
-        walk, bucket_id = self.walks.get(plan.bucket_id), plan.bucket_id
-        if walk is None or walk.plan.terms != plan.terms or walk.cursor is not None:
+        scan, bucket_id = self.scans.get(plan.bucket_id), plan.bucket_id
+        if scan is None or scan.plan.terms != plan.terms or scan.cursor is not None:
             return False
-        is_left = bucket_id in self._at_work or bucket_id in self.agenda.counts
-        return not (is_left or walk.is_overflown or walk.why or walk.due <= self.clock.seconds())
+        is_left = bucket_id in self._in_progress or bucket_id in self.queue.counts
+        return not (is_left or scan.has_overflowed or scan.why or scan.due <= self.clock.seconds())
 
     def is_busy(self) -> bool:
         """Return True if a scan or an item is due or in progress."""
         now = self.clock.seconds()
-        is_due = self.agenda.first(now) or any(walk.due <= now for walk in self.walks.values())
-        return bool(is_due or self._walking or self._at_work or self.troubles)
+        is_due = self.queue.first(now) or any(scan.due <= now for scan in self.scans.values())
+        return bool(is_due or self._scanning or self._in_progress or self.retries)
 
     def why_waiting(self, bucket_id: bytes) -> str:
         """Return why some work on a bucket cannot be done now, or ""."""
-        if (walk := self.walks.get(bucket_id)) is not None and walk.why:
-            return walk.why
-        lasting = (v for item, (n, v) in self.troubles.items() if item[0] == bucket_id and n > 2)
+        if (scan := self.scans.get(bucket_id)) is not None and scan.why:
+            return scan.why
+        lasting = (v for item, (n, v) in self.retries.items() if item[0] == bucket_id and n > 2)
         return next((verdict.why for verdict in lasting), "")
 
     def progress(self) -> tuple[int, int | None]:
-        return self.done, None if self._walking else len(self.agenda.due)
+        return self.done, None if self._scanning else len(self.queue.due)
 
     def granted_share(self) -> float:
-        return self.asker.share
+        return self.client.share
 
     def _notice_changes(self) -> None:
         """React to changes of placement and membership."""
         view, plans, now = self.plans.view, self.plans, self.clock.seconds()
         if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
-            self._known, before, self.walks = known, self.walks, {}
+            self._known, before, self.scans = known, self.scans, {}
             for plan in filter(None, map(plans.of, plans.watched)):
-                walk = before.get(plan.bucket_id)
-                if walk is None or walk.plan.terms != plan.terms:
-                    self.begin_walk(walk := Walk(plan))
-                self.walks[plan.bucket_id] = walk
-            self._walking = {i: walk for i, walk in self._walking.items() if i in self.walks}
+                scan = before.get(plan.bucket_id)
+                if scan is None or scan.plan.terms != plan.terms:
+                    self.begin_scan(scan := Scan(plan))
+                self.scans[plan.bucket_id] = scan
+            self._scanning = {i: scan for i, scan in self._scanning.items() if i in self.scans}
         if now >= self._looked[0] + RESTARTS_S or view.revision != self._looked[1]:
             self._looked = now, view.revision
             members = self._healthy()
-            for walk in self.walks.values():
-                if any(map(view.is_healthy, walk.awaited)):
-                    walk.due = 0.0
-                elif members != self._members and walk.cursor != b"":
-                    self.members_changed(walk)
+            for scan in self.scans.values():
+                if any(map(view.is_healthy, scan.awaited)):
+                    scan.due = 0.0
+                elif members != self._members and scan.cursor != b"":
+                    self.members_changed(scan)
             self._members = members
 
     def _healthy(self) -> list[tuple[str, int]]:
         view = self.plans.view
         return [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
 
-    async def _work_off(self, taken: dict[bytes, list[bytes]]) -> None:
-        self._at_work = taken
+    async def _process(self, taken: dict[bytes, list[bytes]]) -> None:
+        self._in_progress = taken
         try:
             for bucket_id, keys in list(taken.items()):
                 plan = self.plans.of(bucket_id)
@@ -277,25 +277,25 @@ class Walker(Task):
 
     def _settle(self, item: Item, verdict: Verdict | None) -> None:
         """Finish, defer or retry an item according to its verdict."""
-        failures = self.troubles.pop(item, (0, None))[0]
+        failures = self.retries.pop(item, (0, None))[0]
         if verdict is None:
             return
-        if verdict.word == "kept":
+        if verdict.outcome == "kept":
             self.done += 1
-        elif verdict.word == "later":
-            self.agenda.add(item, 0.0)  # Goes first, to limit the builds in progress.
-        elif verdict.word == "away":
-            if (walk := self.walks.get(item[0])) is not None:
-                walk.why = verdict.why
-                walk.awaited.update(verdict.awaited)
-        elif len(self.troubles) >= TROUBLES_MAX:
-            if (walk := self.walks.get(item[0])) is not None:
-                walk.why, walk.due = verdict.why, min(walk.due, self.clock.seconds() + TROUBLED_S)
+        elif verdict.outcome == "later":
+            self.queue.add(item, 0.0)  # Goes first, to limit the builds in progress.
+        elif verdict.outcome == "away":
+            if (scan := self.scans.get(item[0])) is not None:
+                scan.why = verdict.why
+                scan.awaited.update(verdict.awaited)
+        elif len(self.retries) >= RETRIES_MAX:
+            if (scan := self.scans.get(item[0])) is not None:
+                scan.why, scan.due = verdict.why, min(scan.due, self.clock.seconds() + RETRY_SCAN_S)
         else:
-            self.troubles[item] = failures + 1, verdict
-            most_s = LOST_S if verdict.word == "lost" else RETRY_MAX_S
+            self.retries[item] = failures + 1, verdict
+            most_s = LOST_S if verdict.outcome == "lost" else RETRY_MAX_S
             wait_s = backoff(failures, RETRY_S, most_s)
-            self.agenda.add(item, self.clock.seconds() + wait_s)
+            self.queue.add(item, self.clock.seconds() + wait_s)
 
 
 def read_page(view: View, bucket_id: bytes, start: bytes) -> Page:
@@ -330,4 +330,4 @@ def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes
 def worst(verdicts: list[Verdict]) -> Verdict:
     """Combine the verdicts for a key's versions, preferring the one with most work left."""
     order = ("later", "failed", "lost", "away", "kept")
-    return min(verdicts, key=lambda verdict: order.index(verdict.word))
+    return min(verdicts, key=lambda verdict: order.index(verdict.outcome))

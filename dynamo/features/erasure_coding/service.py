@@ -8,17 +8,17 @@ from twisted.internet.defer import Deferred
 
 from dynamo.features.erasure_coding import messages
 from dynamo.features.erasure_coding.capacity import ConversionCapacity
-from dynamo.features.erasure_coding.chunk_lookup import Finder
-from dynamo.features.erasure_coding.conversion import Coding
+from dynamo.features.erasure_coding.chunk_lookup import ChunkLookup
+from dynamo.features.erasure_coding.conversion import Conversion
 from dynamo.features.erasure_coding.downloads import CodedDownloads
 from dynamo.features.erasure_coding.forecasts import Forecasts
 from dynamo.features.erasure_coding.fragment_builder import Builder
-from dynamo.features.erasure_coding.garbage_collection import Freeing
+from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import Holder
 from dynamo.features.erasure_coding.plans import Plans
 from dynamo.features.erasure_coding.reader import Readers, RecentChunks
-from dynamo.features.erasure_coding.rebalance import FragmentMoving
-from dynamo.features.erasure_coding.repair import Rebuilding
+from dynamo.features.erasure_coding.rebalance import FragmentRebalance
+from dynamo.features.erasure_coding.repair import FragmentRepair
 from dynamo.features.erasure_coding.status import CodeStatus
 from dynamo.features.erasure_coding.stripes import Stripes
 from dynamo.features.erasure_coding.usage import UsageMeter
@@ -42,7 +42,7 @@ def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
     return CodedDownloads(readers)
 
 
-class Codes:
+class ErasureCoding:
     """A member's erasure coding components. As a `CommitHook`, it passes changes to the tasks."""
 
     def __init__(self, kernel: Kernel) -> None:
@@ -54,30 +54,34 @@ class Codes:
         self.builder = Builder(readers, Stripes(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
         capacity = ConversionCapacity(plans, self.builder, meter, kernel.coordinator.bodies)
-        self.coding = Coding(plans, clock, kernel.cluster.agreed_clock)
-        self.rebuilding = Rebuilding(plans, clock)
-        self.moving = FragmentMoving(plans, clock, self.builder, meter)
-        self.freeing = Freeing(plans, background.purge_rounds, replica.tombstone_responder)
-        self.holder = Holder(plans, self.builder, capacity, self.moving, replica.admission)
-        self.tasks = (self.coding, self.rebuilding, self.moving, self.freeing)
+        self.coding = Conversion(plans, clock, kernel.cluster.agreed_clock)
+        self.rebuilding = FragmentRepair(plans, clock)
+        self.rebalance = FragmentRebalance(plans, clock, self.builder, meter)
+        self.freeing = FragmentCollector(
+            plans, background.purge_rounds, replica.tombstone_responder
+        )
+        self.holder = Holder(plans, self.builder, capacity, self.rebalance, replica.admission)
+        self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
         self.status = CodeStatus(
-            plans, self.coding, self.rebuilding, self.moving, self.freeing, self.holder
+            plans, self.coding, self.rebuilding, self.rebalance, self.freeing, self.holder
         )
         self.forecasts = Forecasts(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
-        replica.local.handlers.update(self._handlers(Finder(plans.view, records, self.moving)))
+        replica.local.handlers.update(
+            self._handlers(ChunkLookup(plans.view, records, self.rebalance))
+        )
         records.hooks.append(self)
         downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
-        downloads.is_in_place = self.moving.is_through
+        downloads.is_in_place = self.rebalance.is_finished
         kernel.redundancy.locator.coded = plans
         background.add(*self.tasks)
-        background.corruption_repair.rebuilders.append(self.moving)
+        background.corruption_repair.rebuilders.append(self.rebalance)
         background.bucket_cleanup.isolated.fragments = readers
-        background.transfer.kept_data.append(self.moving)
+        background.transfer.kept_data.append(self.rebalance)
         kernel.env.metrics.add_gauges(self.status.readings)
 
-    def _handlers(self, finder: Finder) -> dict[type[AnyRequest], Handler]:
+    def _handlers(self, finder: ChunkLookup) -> dict[type[AnyRequest], Handler]:
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
@@ -85,7 +89,9 @@ class Codes:
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
             messages.FragmentsLost: self._fragments_lost,
             messages.FindChunks: lambda op: Deferred.fromCoroutine(finder.find(op)),
-            messages.NameFragments: lambda op: Deferred.fromCoroutine(self.freeing.take_names(op)),
+            messages.NameFragments: lambda op: Deferred.fromCoroutine(
+                self.freeing.receive_report(op)
+            ),
             messages.FragmentCheck: self.freeing.check,
             messages.FragmentPurge: self.freeing.purge,
             messages.BucketsFreed: self.freeing.are_freed,
@@ -96,7 +102,7 @@ class Codes:
     def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
         """Check all encoded versions of a bucket again, because a holder has lost fragments."""
         self._inventory.invalidate()
-        self.rebuilding.walk_again(op.bucket_id)
+        self.rebuilding.rescan(op.bucket_id)
         return messages.YesReply()
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import attrs
 
-from dynamo.features.erasure_coding.conversion import Coding
-from dynamo.features.erasure_coding.garbage_collection import Freeing
+from dynamo.features.erasure_coding.conversion import Conversion
+from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import Holder
 from dynamo.features.erasure_coding.messages import (
     BucketCoding,
@@ -18,8 +18,8 @@ from dynamo.features.erasure_coding.messages import (
     ReadCoding,
 )
 from dynamo.features.erasure_coding.plans import Plans
-from dynamo.features.erasure_coding.rebalance import FragmentMoving
-from dynamo.features.erasure_coding.repair import Rebuilding
+from dynamo.features.erasure_coding.rebalance import FragmentRebalance
+from dynamo.features.erasure_coding.repair import FragmentRepair
 from dynamo.features.erasure_coding.rules import problems
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.hosts import host_of
@@ -57,31 +57,31 @@ class CodeStatus:
     """Collects erasure coding status from the local tasks and from peers."""
 
     plans: Plans
-    coding: Coding
-    rebuilding: Rebuilding
-    moving: FragmentMoving
-    freeing: Freeing
+    coding: Conversion
+    rebuilding: FragmentRepair
+    rebalance: FragmentRebalance
+    freeing: FragmentCollector
     holder: Holder
 
     async def describe_own(self, op: ReadCoding) -> CodingReply:
         """Report this member's progress in each bucket."""
         plans = list(filter(None, map(self.plans.of, self.plans.watched)))
-        await self.moving.meter.refresh(plans)
+        await self.rebalance.meter.refresh(plans)
         lacks = bool(self.holder.builder.builds)
         return CodingReply(tuple(map(self._describe, plans)), lacks)
 
     def _describe(self, plan: CodePlan) -> BucketCoding:
-        bucket_id, walk = plan.bucket_id, self.coding.walks.get(plan.bucket_id)
+        bucket_id, scan = plan.bucket_id, self.coding.scans.get(plan.bucket_id)
         total, tasks = (
             self.coding.totals.get(bucket_id),
-            (self.rebuilding, self.moving, self.coding),
+            (self.rebuilding, self.rebalance, self.coding),
         )
         sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
         why = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
-        is_counted = total is not None and walk is not None and walk.cursor is None
+        is_counted = total is not None and scan is not None and scan.cursor is None
         is_busy = any(task.is_busy() for task in tasks)
         state = is_counted, is_busy, why, self.rebuilding.is_checking(plan)
-        measured = self.moving.meter.result(plan)
+        measured = self.rebalance.meter.result(plan)
         usage = None if measured is None else measured.usage
         return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
@@ -116,7 +116,7 @@ class CodeStatus:
     async def find_fragments(self, plan: CodePlan, key: bytes) -> dict[str, FragmentsReply]:
         """Query all members for a key's fragments, including those of earlier schemes."""
         op = ListFragments(plan.bucket_id, key)
-        return await self._ask(self.plans.everybody(), op)
+        return await self._ask(self.plans.all_members(), op)
 
     async def _ask(self, names: Iterable[str], op: PeerRequest[Reply]) -> dict[str, Reply]:
         view = self.plans.view
@@ -131,7 +131,7 @@ class CodeStatus:
             name, total = plan.bucket.name, self.coding.totals[plan.bucket_id]
             if total["waiting"] > 0 and (why := self.coding.why_waiting(plan.bucket_id)):
                 yield problems.coding_waits(name, total["waiting"], why)
-            if self.moving.asker.full and (why := self.moving.why_waiting(plan.bucket_id)):
+            if self.rebalance.client.full and (why := self.rebalance.why_waiting(plan.bucket_id)):
                 yield problems.conversion_waits(name, why)
 
     def readings(self) -> Iterator[Gauge]:

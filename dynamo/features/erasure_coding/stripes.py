@@ -32,7 +32,7 @@ COMPUTE_S = 2 * SILENT_S
 """The timeout of `ComputeChunk`, in seconds."""
 
 
-class Made(NamedTuple):
+class StripeChunk(NamedTuple):
     """A fragment's chunk of one stripe."""
 
     digest: bytes = b""
@@ -51,14 +51,14 @@ class Stripes:
 
     readers: Readers
 
-    async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> Made:
+    async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> StripeChunk:
         """Return a fragment's verified chunk of stripe `number`. Raises `MissingChunks`."""
         k, index = fragment.k, fragment.index
         digests = fragment.chunks[number * k : (number + 1) * k]
         may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
         needed = digests if may_be_cut or index >= k else digests[index : index + 1]
         if not needed:
-            return Made()
+            return StripeChunk()
         await reader.look_for(needed[0])
         is_known, cut = _known_cut(reader, fragment, digests) if may_be_cut else (True, None)
         if is_known and (made := await self._get(reader, k, index, cut.pieces if cut else digests)):
@@ -66,19 +66,19 @@ class Stripes:
         with await self._take_memory(k):
             chunks = await reader.fetch_all(needed)
             if index < k and not may_be_cut:
-                return Made(needed[0], chunks[0])
+                return StripeChunk(needed[0], chunks[0])
             work = partial(_make_here, fragment, may_be_cut, digests, chunks)
             return await self.readers.in_thread(work)
 
     async def _get(
         self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
-    ) -> Made | None:
+    ) -> StripeChunk | None:
         """Have one member read or compute chunk `index` of a stripe. Return None on failure."""
         if len(chunks) <= index < k:
-            return Made()
+            return StripeChunk()
         if index < k and reader.holders_of(chunks[index]):
             data = await reader.read(chunks[index])
-            return Made(chunks[index], data) if data else None
+            return StripeChunk(chunks[index], data) if data else None
         view, clock = self.readers.plans.view, self.readers.clock
         if (found := _find_helper(reader, k, index, chunks)) is None:
             return None
@@ -87,7 +87,7 @@ class Stripes:
         if (reply := replies.get(helper)) is not None:
             digest = chunks[index] if index < k else reply.digest
             if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
-                return Made(digest, reply.data, reply.sizes)
+                return StripeChunk(digest, reply.data, reply.sizes)
         elif not errors:
             reader.avoid(helper)
         return None
@@ -166,12 +166,16 @@ def _compute_for_peer(op: ComputeChunk, known: dict[int, bytes]) -> ComputedRepl
 
 def _make_here(
     fragment: Fragment, may_be_cut: bool, digests: Sequence[bytes], chunks: Sequence[bytes]
-) -> Made:
+) -> StripeChunk:
     k, index, cut = fragment.k, fragment.index, None
     if may_be_cut and (found := cut_stripe(k, fragment.stripes, digests, chunks)):
         cut, chunks = found
         digests = cut.pieces
     if index >= k:
         parity = make_parity(chunks, k, index)
-        return Made(digest_of(parity), parity, [*map(len, chunks)], cut)
-    return Made(digests[index], chunks[index], cut=cut) if index < len(chunks) else Made(cut=cut)
+        return StripeChunk(digest_of(parity), parity, [*map(len, chunks)], cut)
+    return (
+        StripeChunk(digests[index], chunks[index], cut=cut)
+        if index < len(chunks)
+        else StripeChunk(cut=cut)
+    )

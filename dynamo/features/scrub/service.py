@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, Corrupt, MissingChunks, NotReady, StorageFault
-from dynamo.features.erasure_coding.service import Codes
+from dynamo.features.erasure_coding.service import ErasureCoding
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.redundancy.holdings import FILE_TABLES, ReferencedFile, read_page
@@ -26,7 +26,7 @@ FILES_MAX = 500
 """A slice ends early when it has found so many damaged files."""
 
 
-def answer_slice(kernel: Kernel, codes: Codes, op: ScrubSlice) -> Deferred[SliceReply]:
+def answer_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
     """Answer a `ScrubSlice`."""
     until = kernel.env.reactor.seconds() + SLICE_S
     return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, until).run(op.cursor))
@@ -35,7 +35,7 @@ def answer_slice(kernel: Kernel, codes: Codes, op: ScrubSlice) -> Deferred[Slice
 @attrs.define(eq=False, slots=False)
 class _Slice:
     kernel: Kernel
-    codes: Codes
+    codes: ErasureCoding
     bucket_id: bytes
     until: float
     rows: int = 0
@@ -95,7 +95,7 @@ class _Slice:
             chunks = [(each.file, digest) for each in files for digest in each.chunks]
             for at in range(cursor.chunks if row == cursor.row else 0, len(chunks)):
                 if not await self._verify_chunk(*chunks[at]) and table == FRAGMENTS:
-                    self.codes.moving.look_at(bucket_id, row)
+                    self.codes.rebalance.look_at(bucket_id, row)
                 if self._is_over:
                     return ScrubCursor(cursor.stage, bucket_id, row, at + 1)
             self.rows += 1
@@ -109,7 +109,7 @@ class _Slice:
     def _report_row(self, table: str, row: bytes, stored: ReferencedFile) -> None:
         if table == FRAGMENTS:
             self.tables[table] += 1
-            self.codes.moving.look_at(stored.file.bucket_id, row)
+            self.codes.rebalance.look_at(stored.file.bucket_id, row)
         else:
             self.files[stored.file] = "The record is corrupt."
             self._repair.record_corrupt(stored.file.bucket_id, stored.file.key)

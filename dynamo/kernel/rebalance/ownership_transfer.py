@@ -56,7 +56,7 @@ log = make_logger()
 class KeptData(Protocol):
     """The seam for data that a member keeps beside its records, and must hand over to leave.
 
-    Implemented by `dynamo.features.erasure_coding.rebalance.FragmentMoving`.
+    Implemented by `dynamo.features.erasure_coding.rebalance.FragmentRebalance`.
     """
 
     def why_staying(self) -> str:

@@ -66,7 +66,7 @@ log = make_logger()
 
 class ChunkRebuilder(Protocol):
     """The seam for chunks that can be computed:
-    `dynamo.features.erasure_coding.rebalance.FragmentMoving`."""
+    `dynamo.features.erasure_coding.rebalance.FragmentRebalance`."""
 
     def chunk_lost(self, digest: bytes) -> None:
         """Learn that this node needs a chunk that no other node has sent. This may be repeated."""

@@ -42,7 +42,7 @@ class ChunkKeeper:
     _uploaded_at: float = -inf
 
     def __attrs_post_init__(self) -> None:
-        self.records.kept_watchers.append(self._look_later)
+        self.records.kept_watchers.append(self._schedule_expiry)
         self.records.uses.upload_watchers.append(self._note_upload)
 
     def is_streaming(self) -> bool:
@@ -59,7 +59,7 @@ class ChunkKeeper:
     async def _keep(self, op: ChunksKeep) -> PeerReply:
         until = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
         self.records.free(self.records.uses.renew_reader(op.reader, op.digests, until))
-        self._look_later()
+        self._schedule_expiry()
         missing: list[bytes] = []
         for at in range(0, len(op.digests), CHUNKS_AT_ONCE):
             look = partial(self.records.missing_chunks, op.digests[at : at + CHUNKS_AT_ONCE])
@@ -67,14 +67,14 @@ class ChunkKeeper:
             missing += await self.records.committer.between_commits(look)
         return ChunksReply(tuple(missing))
 
-    def _look_later(self) -> None:
+    def _schedule_expiry(self) -> None:
         if self.records.uses.may_expire and self._timer is None:
-            self._timer = self.clock.callLater(LOOK_S, self._look)
+            self._timer = self.clock.callLater(LOOK_S, self._expire)
         elif self._timer is not None and not self.records.uses.may_expire:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         self.records.free(self.records.uses.expire(self.clock.seconds()))
-        self._look_later()
+        self._schedule_expiry()

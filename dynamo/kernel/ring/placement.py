@@ -28,7 +28,7 @@ from dynamo.kernel.ring.rendezvous import Scored, rank_nodes, rates
 CAP = 1.05
 """The maximum ratio of a node's load to its share, if nodes average at least 100 replicas."""
 
-_WALK_PER_COPY = 16
+_RANKED_PER_REPLICA = 16
 """For speed, rankings in large rings are truncated to about this many nodes per replica."""
 
 _EXCHANGES_FAILED_MAX = 64
@@ -41,7 +41,7 @@ class Placement(NamedTuple):
     owners: list[tuple[int, ...]]
     """The owners of each partition, best first."""
 
-    walks: list[array[int]]
+    rankings: list[array[int]]
     """Each partition's rendezvous ranking, best node first. Truncated in large rings."""
 
     shares: list[float]
@@ -69,7 +69,7 @@ def place_partitions(
     spread = spread_over_zones(zones, copies)
     wanted = target_copies(weights, spread, partitions, copies)
     node_rates = rates(wanted, spread, partitions)
-    per_copy = _WALK_PER_COPY
+    per_copy = _RANKED_PER_REPLICA
     while True:
         limit = inf if len(names) <= per_copy * copies else float(per_copy)
         assignment = _Assignment(
@@ -77,7 +77,7 @@ def place_partitions(
         )
         if assignment.settle():
             owners = _arrange(assignment)
-            orders = [array("I", map(itemgetter(1), walk)) for walk in assignment.walks]
+            orders = [array("I", map(itemgetter(1), ranked)) for ranked in assignment.rankings]
             return Placement(owners, orders, wanted, assignment.load)
         # The rankings were too short, so rank more nodes.
         per_copy *= 2
@@ -99,23 +99,23 @@ class _Assignment:
     """
 
     def __init__(
-        self, walks: list[list[Scored]], wanted: list[float], spread: ZoneSpread, copies: int
+        self, rankings: list[list[Scored]], wanted: list[float], spread: ZoneSpread, copies: int
     ) -> None:
-        self.walks = walks
+        self.rankings = rankings
         self.wanted = wanted
         self.spread = spread
         self.copies = copies
         self.zoned = 1 < len(spread.sizes) < len(wanted)
         self.owners: list[list[int]] = []
         self.load = [0] * len(wanted)
-        mean = copies * len(walks) / len(wanted)
-        self.caps = [_cap(share, mean, len(walks)) for share in wanted]
+        mean = copies * len(rankings) / len(wanted)
+        self.caps = [_cap(share, mean, len(rankings)) for share in wanted]
 
     def settle(self) -> bool:
         """Choose all owners. Return False if the rankings are too short."""
         holds: list[list[tuple[float, int]]] = [[] for _ in self.load]
-        for partition, walk in enumerate(self.walks):
-            first = self._first(walk)
+        for partition, ranked in enumerate(self.rankings):
+            first = self._first(ranked)
             if first is None:
                 return False
             self.owners.append([node for _, node in first])
@@ -129,18 +129,18 @@ class _Assignment:
                 self.owners[partition].remove(node)
                 short.append(partition)
             self.load[node] = min(len(held), self.caps[node])
-        return self._refill(sorted(set(short)))
+        return self._reassign(sorted(set(short)))
 
-    def _first(self, walk: list[Scored]) -> list[Scored] | None:
+    def _first(self, ranked: list[Scored]) -> list[Scored] | None:
         """Return the top-ranked nodes that satisfy the zone rule, or None if there are too few."""
-        if len(walk) < self.copies:
+        if len(ranked) < self.copies:
             return None
         if not self.zoned:
-            return walk[: self.copies]
+            return ranked[: self.copies]
         zone_of, sizes = self.spread.zone_of, self.spread.sizes
         seen = [0] * len(sizes)
         rounds: list[tuple[int, Scored]] = []
-        for scored in walk:
+        for scored in ranked:
             zone = zone_of[scored[1]]
             rounds.append((seen[zone], scored))
             seen[zone] += 1
@@ -151,10 +151,12 @@ class _Assignment:
             return None
         return [scored for _, scored in rounds[: self.copies]]
 
-    def _refill(self, short: list[int]) -> bool:
+    def _reassign(self, short: list[int]) -> bool:
         """Reassign the shed replicas. Return False if the rankings are too short."""
         offers = [
-            (score, partition, node) for partition in short for score, node in self.walks[partition]
+            (score, partition, node)
+            for partition in short
+            for score, node in self.rankings[partition]
         ]
         offers.sort()
         for _, partition, node in offers:
@@ -167,7 +169,7 @@ class _Assignment:
                     continue
                 failed += 1
                 # All nodes are at their cap, so take the least overloaded one.
-                allowed = [n for _, n in self.walks[partition] if self._allowed(partition, n)]
+                allowed = [n for _, n in self.rankings[partition] if self._allowed(partition, n)]
                 if not allowed:
                     return False
                 self._give(partition, min(allowed, key=self._fullness))
@@ -204,21 +206,21 @@ class _Assignment:
 
         Return False if no such swap exists.
         """
-        for _, node in self.walks[partition]:
+        for _, node in self.rankings[partition]:
             if not self._allowed(partition, node):
                 continue
             for other, owners in enumerate(self.owners):
                 if node not in owners or len(owners) < self.copies:
                     continue
-                heir = self._heir(other, node)
-                if heir is not None:
-                    self._give(other, heir)
+                successor = self._find_successor(other, node)
+                if successor is not None:
+                    self._give(other, successor)
                     self.load[node] -= 1
                     self._give(partition, node)
                     return True
         return False
 
-    def _heir(self, partition: int, node: int) -> int | None:
+    def _find_successor(self, partition: int, node: int) -> int | None:
         """Remove the node from the partition's owners and return a node that can replace it.
 
         If there is none, return None and change nothing.
@@ -226,10 +228,10 @@ class _Assignment:
         owners = self.owners[partition]
         index = owners.index(node)
         del owners[index]
-        for _, heir in self.walks[partition]:
-            room = self.load[heir] < self.caps[heir]
-            if room and heir != node and self._allowed(partition, heir):
-                return heir
+        for _, successor in self.rankings[partition]:
+            is_below_cap = self.load[successor] < self.caps[successor]
+            if is_below_cap and successor != node and self._allowed(partition, successor):
+                return successor
         owners.insert(index, node)
         return None
 
@@ -244,8 +246,8 @@ def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
     among = [[0] * len(assignment.load) for _ in range(copies)]
     fair = [[(k + 1) * CAP * held / copies for held in assignment.load] for k in range(copies)]
     result: list[tuple[int, ...]] = []
-    for owners, walk in zip(assignment.owners, assignment.walks, strict=True):
-        left = [node for _, node in walk if node in owners]
+    for owners, ranked in zip(assignment.owners, assignment.rankings, strict=True):
+        left = [node for _, node in ranked if node in owners]
         chosen: list[int] = []
         while len(left) > 1:
             k = len(chosen)

@@ -37,7 +37,7 @@ Scored = tuple[float, int]
 class Rate(NamedTuple):
     """A node's effective weight in rendezvous hashing."""
 
-    sure: bool
+    is_required: bool
     """True if every partition needs this node or its zone. Such nodes rank first."""
 
     rate: float
@@ -59,8 +59,8 @@ def rates(wanted: Sequence[float], spread: ZoneSpread, partitions: int) -> list[
         of_zones[zone] += part
     result: list[Rate] = []
     for zone, part in zip(spread.zone_of, parts, strict=True):
-        zone_sure = spread.high[zone] == 1 and of_zones[zone] >= _ALMOST_ONE
-        if zone_sure or part >= _ALMOST_ONE:
+        is_zone_required = spread.high[zone] == 1 and of_zones[zone] >= _ALMOST_ONE
+        if is_zone_required or part >= _ALMOST_ONE:
             result.append(Rate(True, part))
         else:
             result.append(Rate(False, minus_ln(1 - part)))
@@ -87,7 +87,7 @@ def rank_nodes(
     exponential = [0.0]
     for rank in range(partitions):
         exponential.append(exponential[-1] + 1 / (partitions - rank))
-    for node, (name, (sure, rate)) in enumerate(zip(names, node_rates, strict=True)):
+    for node, (name, (is_required, rate)) in enumerate(zip(names, node_rates, strict=True)):
         row = array(
             "I", hashlib.shake_128(b"dynamo ring 1:" + name.encode()).digest(4 * partitions)
         )
@@ -102,9 +102,9 @@ def rank_nodes(
             step = (exponential[rank + 1] - low) * (row[partition] & 0xFFFF) / 65536
             score = (low + step) / rate
             # Negative scores put nodes that each partition needs before all others.
-            result[partition].append((-1 / (1 + score) if sure else score, node))
-    for walk in result:
-        walk.sort()
+            result[partition].append((-1 / (1 + score) if is_required else score, node))
+    for ranked in result:
+        ranked.sort()
     return result
 
 

@@ -181,11 +181,11 @@ class Ring:
         owners = self._placed.owners[partition]
         if len(owners) == len(self.hosts):
             return ()
-        walk = self._placed.walks[partition]
-        waiting = [node for node in walk if node not in owners]
-        if len(walk) < len(self.hosts):
+        ranked = self._placed.rankings[partition]
+        waiting = [node for node in ranked if node not in owners]
+        if len(ranked) < len(self.hosts):
             # Rankings are truncated in large rings. Order the other hosts by a plain hash.
-            known = {*walk, *owners}
+            known = {*ranked, *owners}
             key = partition.to_bytes(4, "big")
             rest = [n for n in range(len(self.hosts)) if n not in known]
             rest.sort(

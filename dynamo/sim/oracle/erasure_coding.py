@@ -50,7 +50,7 @@ class CodeChecks(FinalChecks):
                 yield f"fragments of {told} are left: {describe_places(left)}"
         yield from self._damaged()
         for name in self.world.running():
-            if self.world.node(name).codes.builder.builds:
+            if self.world.node(name).erasure_coding.builder.builds:
                 yield f"{name} is still making a fragment"
 
     def check(self) -> None:

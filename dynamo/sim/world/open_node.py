@@ -24,5 +24,5 @@ class OpenNode(Node):
         self.local, self.changing = replica.local, cluster.ring_changes
         self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
         self.changes, self.deliveries = features.changes, features.deliveries
-        self.codes = features.codes
+        self.erasure_coding = features.erasure_coding
         self.access_setup = features.access.setup

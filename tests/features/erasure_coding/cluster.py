@@ -18,7 +18,7 @@ from tests.support.cluster import TestCluster
 from tests.support.cluster_node import TestNode
 
 CHUNK = 100
-TASKS = ("coding", "rebuilding", "moving", "freeing")
+TASKS = ("coding", "rebuilding", "rebalance", "freeing")
 
 
 def content(size: int = 950, seed: str = "") -> bytes:
@@ -62,7 +62,7 @@ class CodedCluster(TestCluster):
     def work(self, *tasks: str, at: Iterable[str] = ()) -> None:
         """Run these tasks, or all, until none has more to do. Some seconds pass."""
         nodes = [self.nodes[name] for name in at] or self.up
-        chosen = [getattr(node.codes, task) for node in nodes for task in tasks or TASKS]
+        chosen = [getattr(node.erasure_coding, task) for node in nodes for task in tasks or TASKS]
         for _ in range(2):
             self.pass_time(2.1)
             for _ in range(200):
@@ -106,7 +106,7 @@ class CodedCluster(TestCluster):
     def holders(self, key: str = "k") -> list[str]:
         """Return the holders of a key, in the order of their fragments."""
         node = self.nodes[self.names[0]]
-        plan = node.codes.plans.of(node.buckets.get("b").bucket_id)
+        plan = node.erasure_coding.plans.of(node.buckets.get("b").bucket_id)
         assert plan is not None
         return list(plan.holders(key.encode()))
 

@@ -35,7 +35,7 @@ def read_range(cluster: CodedCluster, at: str, start: int, stop: int) -> bytes:
 
 def problems(cluster: CodedCluster) -> set[tuple[str, str]]:
     take_inventory(cluster)
-    found = [p for node in cluster.up for p in node.codes.status.problems()]
+    found = [p for node in cluster.up for p in node.erasure_coding.status.problems()]
     found += [p for node in cluster.up for p in find_problems(survey(cluster, node.name))]
     return {(p.code, p.severity) for p in found}
 
@@ -119,7 +119,7 @@ def test_a_long_file_is_built_in_slices_and_counted_in_small_jobs(
 
 def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agenda and the pages of a walk are too small for all of them."""
-    monkeypatch.setattr(scanner, "AGENDA_MAX", 2)
+    monkeypatch.setattr(scanner, "QUEUE_MAX", 2)
     monkeypatch.setattr(scanner, "PAGE_ROWS", 2)
     cluster = CodedCluster(4, code="")
     for number in range(6):
@@ -129,9 +129,9 @@ def test_files_from_before_the_code_are_coded_and_counted(monkeypatch: pytest.Mo
         cluster.work()
         cluster.pass_time(scanner.OVERFLOW_S)
     assert cluster.stored_bytes() == 6 * 800
-    codes = cluster.nodes["n1"].codes
+    codes = cluster.nodes["n1"].erasure_coding
     (total,) = cluster.run(
-        codes.status.totals(walk.plan for walk in codes.coding.walks.values())
+        codes.status.totals(scan.plan for scan in codes.coding.scans.values())
     ).values()
     assert (total.coded, total.saved, total.waiting, total.is_exact) == (2400, 2400, 0, True)
 
@@ -153,7 +153,7 @@ def test_holders_remind_a_first_owner_that_has_restarted() -> None:
     cluster.pass_time(1)
     first = cluster.ranking("k")[0]
     cluster.believe(first, "dead")
-    cluster.work("moving")
+    cluster.work("rebalance")
     cluster.restart(first)
     cluster.heal()
     cluster.work()
@@ -162,7 +162,10 @@ def test_holders_remind_a_first_owner_that_has_restarted() -> None:
 
 def test_tasks_do_not_rest_long_if_a_restarted_node_may_not_step_them_at_first() -> None:
     cluster = CodedCluster(3)
-    assert max(task.idle_s for task in cluster.restart("n1").codes.tasks) < scanner.RETRY_MAX_S
+    assert (
+        max(task.idle_s for task in cluster.restart("n1").erasure_coding.tasks)
+        < scanner.RETRY_MAX_S
+    )
 
 
 def test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record() -> None:
@@ -203,7 +206,10 @@ def test_an_empty_disk_gets_only_its_own_bytes() -> None:
     cluster.work()
     asked = [(here, there) for here, there, op in cluster.sent if isinstance(op, ComputeChunk)]
     assert [here for here, _ in asked] == [name] * 3
-    assert (cluster.stored_bytes(), cluster.nodes[name].codes.builder.readers.computed) == (
+    assert (
+        cluster.stored_bytes(),
+        cluster.nodes[name].erasure_coding.builder.readers.computed,
+    ) == (
         STORED,
         0,
     )
@@ -315,8 +321,8 @@ def test_files_that_fail_do_not_stop_the_rebuilding_of_others(
     for number in range(8):
         cluster.put("n1", f"k{number}", content(200, str(number)))
     cluster.work()
-    monkeypatch.setattr(scanner, "AGENDA_MAX", 3)
-    monkeypatch.setattr(scanner, "TROUBLES_MAX", 1)
+    monkeypatch.setattr(scanner, "QUEUE_MAX", 3)
+    monkeypatch.setattr(scanner, "RETRIES_MAX", 1)
     monkeypatch.setattr(scanner, "PAGE_ROWS", 2)
     cluster.replace_disks("n1", "n2")
     with cluster.filled("n1"):

@@ -126,16 +126,16 @@ def test_the_room_of_disks_is_for_files_such_as_the_present_ones() -> None:
     copied = largest_share(plan.ring)
     for plain, coded, share in ((0, 0, copied), (0, GB, 1 / 4), (GB, GB, (copied + 1 / 4) / 2)):
         shares = find_shares(plan.ring, plain, CodedFilesForecast({plan: coded}))
-        room = find_room(plan.ring, uses, shares)
-        assert room is not None
-        assert room.size == pytest.approx(100 * GB / share)
+        memory = find_room(plan.ring, uses, shares)
+        assert memory is not None
+        assert memory.size == pytest.approx(100 * GB / share)
 
 
 def test_fragments_count_as_unchecked_until_a_new_disk_has_them() -> None:
     cluster = CodedCluster()
     cluster.store()
     lost = cluster.ranking("k")[-1]
-    codes = cluster.nodes[cluster.ranking("k")[0]].codes
+    codes = cluster.nodes[cluster.ranking("k")[0]].erasure_coding
     plans = list(filter(None, map(codes.plans.of, codes.plans.watched)))
 
     def is_checking() -> bool:

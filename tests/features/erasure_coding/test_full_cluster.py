@@ -46,7 +46,7 @@ def begin_removal(cluster: CodedCluster, dead: str) -> list[str]:
 
 
 def saved_bytes(cluster: CodedCluster) -> int:
-    codes = cluster.nodes["n1"].codes
+    codes = cluster.nodes["n1"].erasure_coding
     (plan,) = filter(None, map(codes.plans.of, codes.plans.watched))
     return cluster.run(codes.status.totals([plan]))[plan.bucket_id].saved
 
@@ -84,7 +84,7 @@ def test_fragments_stay_during_a_removal_if_only_the_dead_node_has_the_record() 
         cluster.wipe(name).view.layout = layout
     cluster.spread_code()
     settle(cluster, begin_removal(cluster, dead))
-    assert cluster.nodes[wiped[0]].codes.freeing.doubted
+    assert cluster.nodes[wiped[0]].erasure_coding.freeing.candidates
     assert cluster.fragments(holder)
 
 

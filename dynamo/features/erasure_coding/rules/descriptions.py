@@ -64,7 +64,7 @@ def describe_risk(plan: CodePlan) -> str:
     )
 
 
-def name_away(members: Collection[str]) -> str:
+def list_down(members: Collection[str]) -> str:
     """Format a list of down members, naming the whole host if its primary process is down."""
     named = {host_of(name) if host_of(name) in members else spoken_member(name) for name in members}
     return spoken_names(named)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.descriptions import describe_zones, name_away
+from dynamo.features.erasure_coding.rules.descriptions import describe_zones, list_down
 from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange
 from dynamo.features.erasure_coding.rules.scheme import OFF
 from dynamo.kernel.hosts import host_of
@@ -84,7 +84,7 @@ class CodedFilesForecast(Forecast):
         going = [m.name for m in before.members if not after.has_member(m.name)]
         down = [m.name for m in after.members if before.has_member(m.name) and m.name not in whole]
         if groups and down and any(name in whole for name in going):
-            waits = f"Fragments are handed over only when all is well with {name_away(down)}."
+            waits = f"Fragments are handed over only when all is well with {list_down(down)}."
             warnings.append(waits)
         overflow = self._describe_overflow(groups)
         warnings += filter(None, [overflow])
@@ -197,10 +197,10 @@ def _describe_spare(group: _Group, away: Collection[str], spare: int) -> str:
         )
     if spare == 0:
         return (
-            f"Without {name_away(away)}, coded files in {group.buckets} have no fragment to spare. "
+            f"Without {list_down(away)}, coded files in {group.buckets} have no fragment to spare. "
             "Until they are rebuilt, one more lost disk loses files."
         )
     return (
-        f"Without {name_away(away)}, too few fragments are left of coded files in {group.buckets}. "
+        f"Without {list_down(away)}, too few fragments are left of coded files in {group.buckets}. "
         "Bring them back first, or these files are lost."
     )

@@ -61,7 +61,7 @@ class ChunkLease:
         self._timer: IDelayedCall | None = None
         self._lacking: set[bytes] = set()
         self._silent = len(keepers)
-        self._told: Deferred[None] = Deferred()
+        self._acquired: Deferred[None] = Deferred()
         self.read = 0
 
     async def acquire(self) -> list[bytes]:
@@ -71,10 +71,10 @@ class ChunkLease:
             return list(self._digests)
         self._lacking = set(self._digests).difference(pieces).union(*pieces.values())
         self._timer = self._clock.callLater(RENEW_S, self._renew)
-        for asked in self._tell(self._digests, KEEP_S):
+        for asked in self._send(self._digests, KEEP_S):
             asked.addBoth(self._answered)
-        self._told.addTimeout(PATIENCE_S, self._clock, lambda result, seconds: None)
-        await self._told
+        self._acquired.addTimeout(PATIENCE_S, self._clock, lambda result, seconds: None)
+        await self._acquired
         self._lacking |= {d for d in pieces if not self._lacking.isdisjoint(pieces[d])}
         return [digest for digest in self._digests if digest in self._lacking]
 
@@ -83,11 +83,11 @@ class ChunkLease:
         timer, self._timer = self._timer, None
         if timer is not None and timer.active():
             timer.cancel()
-            for asked in self._tell((), 0.0):
+            for asked in self._send((), 0.0):
                 asked.addErrback(lambda _: None)  # The lease expires anyway.
         self._keepers = ()  # A concurrent `acquire` must not pin anything.
 
-    def _tell(self, digests: Sequence[bytes], seconds: float) -> list[Deferred[Any]]:
+    def _send(self, digests: Sequence[bytes], seconds: float) -> list[Deferred[Any]]:
         pieces = [piece for d, its in self._pieces.items() if d in digests for piece in its]
         op = ChunksKeep(self._reader, (*digests, *pieces), seconds)
         return [keeper.call(op) for keeper in self._keepers]
@@ -96,12 +96,12 @@ class ChunkLease:
         self._silent -= 1
         if not isinstance(reply, Failure):
             self._lacking &= set(reply.digests)
-        if not (self._lacking and self._silent) and not self._told.called:
-            self._told.callback(None)
+        if not (self._lacking and self._silent) and not self._acquired.called:
+            self._acquired.callback(None)
 
     def _renew(self) -> None:
         self._timer = self._clock.callLater(RENEW_S, self._renew)
-        for asked in self._tell(self._digests[self.read :], KEEP_S):
+        for asked in self._send(self._digests[self.read :], KEEP_S):
             asked.addErrback(lambda _: None)
 
 
@@ -185,28 +185,28 @@ class ChunkSender:
         self.size = span.stop - span.start
         self._keep = keep
         self._is_kept = keep is None
-        self._room: MemoryLease | None = None
-        self._coming: Deferred[bytes] | None = None
+        self._memory: MemoryLease | None = None
+        self._fetching: Deferred[bytes] | None = None
         self._data: bytes | None = None
 
     def fetch_ahead(self) -> None:
         """Prefetch the chunk if memory is available without waiting."""
-        self._room = self._budget.try_take(self.size)
-        if self._room is not None:
-            self._coming = self._fetch()
-            self._budget.lend(self._make_room)
+        self._memory = self._budget.try_take(self.size)
+        if self._memory is not None:
+            self._fetching = self._fetch()
+            self._budget.lend(self._evict)
 
     async def read(self, start: int, stop: int) -> bytes:
         """Return some bytes of the span. Raises `Overloaded` if memory is short."""
-        self._budget.recall(self._make_room)
+        self._budget.recall(self._evict)
         if self._data is None:
-            if self._coming is None:
-                self._room = await self._budget.take(self.size)
-                self._coming = self._fetch()
-            self._data = await self._coming
-            self._coming = None
+            if self._fetching is None:
+                self._memory = await self._budget.take(self.size)
+                self._fetching = self._fetch()
+            self._data = await self._fetching
+            self._fetching = None
         piece = self._data[start:stop]
-        self._budget.lend(self._make_room)
+        self._budget.lend(self._evict)
         return piece
 
     def _fetch(self) -> Deferred[bytes]:
@@ -214,16 +214,16 @@ class ChunkSender:
 
     def drop(self) -> bool:
         """Try to evict the buffer. Return False if the chunk is not leased yet."""
-        self._make_room()
-        return self._room is None
+        self._evict()
+        return self._memory is None
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         """Evict the buffer, or first acquire the lease, since this may be the last copy.
 
         The memory budget repeats the call while it needs memory.
         """
         keep, self._keep = self._keep, None
-        if self._is_kept or self._room is None:
+        if self._is_kept or self._memory is None:
             self.release_memory()
         elif keep is not None:
             Deferred.fromCoroutine(keep()).addCallback(self._asked)
@@ -233,15 +233,15 @@ class ChunkSender:
 
     def release_memory(self) -> None:
         """Drop the chunk from memory. A later `read` fetches it again."""
-        self._budget.recall(self._make_room)
+        self._budget.recall(self._evict)
         self._data = None
-        coming, self._coming = self._coming, None
-        if coming is not None:
-            coming.addErrback(lambda _: None)
-            coming.cancel()
-        room, self._room = self._room, None
-        if room is not None:
-            room.free()
+        fetching, self._fetching = self._fetching, None
+        if fetching is not None:
+            fetching.addErrback(lambda _: None)
+            fetching.cancel()
+        memory, self._memory = self._memory, None
+        if memory is not None:
+            memory.free()
 
 
 class PauseWatch:
@@ -276,11 +276,11 @@ class PauseWatch:
 
 async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
     """Fetch a span for immediate use, without a lease."""
-    room = await budget.take(span.stop - span.start)
+    memory = await budget.take(span.stop - span.start)
     try:
         return await origin.fetch(span)
     finally:
-        room.free()
+        memory.free()
 
 
 async def send_spans(

@@ -1,4 +1,4 @@
-"""A situation for each rule of docs/internals/features/codes.md, in which a file needs it."""
+"""One test for each safety rule in docs/internals/features/erasure-coding.md."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import Overloaded
 from dynamo.features.erasure_coding import holder
-from dynamo.features.erasure_coding.holder_client import Asker
+from dynamo.features.erasure_coding.holder_client import HolderClient
 from dynamo.features.erasure_coding.messages import FragmentPurge, KeepFragments
 from dynamo.features.versioning import version_changes
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -47,9 +47,9 @@ def test_a_fragment_that_is_still_being_made_frees_nothing() -> None:
     cluster = CodedCluster()
     cluster.put("n1", "k", content(3000))
     cluster.pass_time(1)
-    coding = cluster.nodes[cluster.ranking("k")[0]].codes.coding
+    coding = cluster.nodes[cluster.ranking("k")[0]].erasure_coding.coding
     with patch.object(holder, "SLICE_S", 0.01):
-        while not any(node.codes.builder.builds for node in cluster.up):
+        while not any(node.erasure_coding.builder.builds for node in cluster.up):
             assert cluster.run(coding.step())
     assert cluster.marks() == [False] * 3
 
@@ -57,28 +57,28 @@ def test_a_fragment_that_is_still_being_made_frees_nothing() -> None:
 def test_holders_with_another_code_do_not_say_yes() -> None:
     cluster = stored()
     cluster.set_code("2+2", at=cluster.ranking("k")[:1])
-    cluster.work("moving")
+    cluster.work("rebalance")
     assert spare(cluster) == 2
 
 
 def test_an_old_yes_frees_nothing_after_the_code_has_changed_back() -> None:
-    cluster, gate, usual = stored(), Deferred[None](), Asker.ask
+    cluster, gate, usual = stored(), Deferred[None](), HolderClient.ask
     slow, *others = cluster.ranking("k")
-    moving = cluster.nodes[slow].codes.moving
+    rebalance = cluster.nodes[slow].erasure_coding.rebalance
 
-    async def ask(asker: Asker, *given: Any, **named: Any) -> Any:
-        verdicts = await usual(asker, *given, **named)
-        if asker is moving.asker:
+    async def ask(client: HolderClient, *given: Any, **named: Any) -> Any:
+        verdicts = await usual(client, *given, **named)
+        if client is rebalance.client:
             await gate
         return verdicts
 
     cluster.set_code("2+2")
-    cluster.run(moving.step())
-    with patch.object(Asker, "ask", ask):
-        step = cluster.begin(moving.step())
+    cluster.run(rebalance.step())
+    with patch.object(HolderClient, "ask", ask):
+        step = cluster.begin(rebalance.step())
         cluster.pass_time(2)
         cluster.set_code("4+2")
-        cluster.work("moving", at=others)
+        cluster.work("rebalance", at=others)
     gate.callback(None)
     cluster.wait(step)
     assert spare(cluster) == 2
@@ -113,7 +113,7 @@ def test_fragments_stay_for_a_change_of_tags_that_is_on_its_way() -> None:
         cluster.pass_time(0.1)
     cluster.delete(first, "k")
     cluster.pass_time(0.1)
-    cluster.run(cluster.nodes[first].codes.freeing.step())
+    cluster.run(cluster.nodes[first].erasure_coding.freeing.step())
     cluster.wait(change)
     assert cluster.marks()
     assert spare(cluster) == 2
@@ -127,7 +127,7 @@ def test_a_late_purge_spares_equal_content_that_was_stored_again() -> None:
     handlers[FragmentPurge] = lambda op: gate.addCallback(lambda _: purge(op))
     cluster.delete(first, "k")
     cluster.pass_time(1)
-    cluster.begin(cluster.nodes[first].codes.freeing.step())
+    cluster.begin(cluster.nodes[first].erasure_coding.freeing.step())
     cluster.until(lambda: len(cluster.placed()) == 2, "the others have purged")
     cluster.put(first, "k", BODY)
     cluster.work("coding")
@@ -140,9 +140,9 @@ def test_a_member_leaves_only_after_its_fragments() -> None:
     cluster = stored()
     leaving, *staying = cluster.names
     cluster.change(*staying)
-    if cluster.nodes[leaving].codes.moving.why_staying():
-        cluster.work("moving", at=[leaving])
-    assert not cluster.nodes[leaving].codes.moving.why_staying()
+    if cluster.nodes[leaving].erasure_coding.rebalance.why_staying():
+        cluster.work("rebalance", at=[leaving])
+    assert not cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
     assert spare(cluster, staying) == 2
 
 
@@ -152,19 +152,19 @@ def test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_delet
     cluster.replace_disks(*staying[2:])
     cluster.change(*staying)
     for _ in range(3):
-        cluster.work("moving", at=[leaving])
-    assert "'k' in bucket 'b'" in cluster.nodes[leaving].codes.moving.why_staying()
+        cluster.work("rebalance", at=[leaving])
+    assert "'k' in bucket 'b'" in cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
     cluster.delete(leaving, "k")
     cluster.work()
     cluster.pass_time(30)
     cluster.work()
-    assert not cluster.nodes[leaving].codes.moving.why_staying()
+    assert not cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
 
 
 def test_nothing_is_freed_for_a_member_that_only_joins() -> None:
     cluster = stored(7, members=6)
     cluster.change(*cluster.names[1:])
-    cluster.work("moving")
+    cluster.work("rebalance")
     assert cluster.names[6] in cluster.placed()
     assert spare(cluster, cluster.names[:6]) == 2
 
@@ -175,7 +175,7 @@ def test_a_file_is_coded_although_a_holder_was_away_between_two_looks() -> None:
     cluster.work("coding")
     cluster.put(first, "k", BODY)
     cluster.pass_time(1)
-    with patch.object(type(cluster.nodes[first].codes.plans), "away", lambda *_: [away]):
-        cluster.run(cluster.nodes[first].codes.coding.step())
+    with patch.object(type(cluster.nodes[first].erasure_coding.plans), "down", lambda *_: [away]):
+        cluster.run(cluster.nodes[first].erasure_coding.coding.step())
     cluster.work("coding")
     assert cluster.marks() == [True] * 3

@@ -1,4 +1,4 @@
-"""Mutants of erasure codes: each leaves out one rule of docs/internals/features/codes.md.
+"""Mutants of erasure codes: each leaves out one rule of docs/internals/features/erasure-coding.md.
 
 Each names the test whose situation needs the rule.
 """
@@ -9,12 +9,12 @@ from collections.abc import Callable
 
 from dynamo.errors import DynamoError
 from tests.features.erasure_coding import test_files
-from tests.features.erasure_coding import test_rules as tests
+from tests.features.erasure_coding import test_safety_rules as tests
 from tests.mutants.patch import Edit, Mutant
 
 CODES = "dynamo.features.erasure_coding"
 HOLDER = f"{CODES}.holder:Holder"
-MOVING = f"{CODES}.rebalance:FragmentMoving"
+REBALANCE = f"{CODES}.rebalance:FragmentRebalance"
 ROUNDS = "dynamo.kernel.repair.purge_rounds:PurgeRounds.run"
 NO_ROW = Edit(f"{HOLDER}._confirm", "elif is_there:", "else:")
 
@@ -45,7 +45,7 @@ MUTANTS = (
         "A holder says yes because it has the chunks, and stores no row.",
         tests.test_the_copy_of_an_owner_is_not_its_fragment,
         Edit(
-            f"{HOLDER}._look",
+            f"{HOLDER}._read_local",
             "if fragment is not None:",
             "each.is_stored = bool(each.file.chunks and records.chunks.has(each.file.chunks[0]))\n"
             "        if fragment is not None:",
@@ -69,13 +69,17 @@ MUTANTS = (
         "code-frees-for-an-old-yes",
         "A member frees a fragment that has become its own again while it was asking.",
         tests.test_an_old_yes_frees_nothing_after_the_code_has_changed_back,
-        Edit(f"{MOVING}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"),
+        Edit(
+            f"{REBALANCE}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"
+        ),
     ),
     _without(
         "code-purges-alone",
         "Fragments go as soon as the first owner has dropped their version.",
         tests.test_fragments_stay_while_any_owner_has_the_replaced_version,
-        Edit(f"{CODES}.garbage_collection:Freeing.check", "_is_unneeded(txn, each)", "True"),
+        Edit(
+            f"{CODES}.garbage_collection:FragmentCollector.check", "_is_unneeded(txn, each)", "True"
+        ),
     ),
     _without(
         "code-purges-beside-work",
@@ -94,24 +98,28 @@ MUTANTS = (
         "code-leaves-with-its-fragments",
         "A member leaves before the new holders have their fragments.",
         tests.test_a_member_leaves_only_after_its_fragments,
-        Edit(f"{MOVING}.why_staying", "plan is None or not self.is_through(plan)", "False"),
+        Edit(f"{REBALANCE}.why_staying", "plan is None or not self.is_finished(plan)", "False"),
     ),
     _without(
         "code-leaves-with-the-last-fragments",
         "A member leaves with a fragment of a file that has too few to be read.",
         tests.test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted,
-        Edit(f"{MOVING}._hand_over", "_unreadable(plan, file.key)", 'Verdict("kept")'),
+        Edit(f"{REBALANCE}._hand_over", "_unreadable(plan, file.key)", 'Verdict("kept")'),
     ),
     _without(
         "code-trusts-a-joiner",
         "A fragment is freed for the yes of a member that may never be in the ring.",
         tests.test_nothing_is_freed_for_a_member_that_only_joins,
-        Edit(f"{MOVING}._hand_over", " and plans.are_members(plan.holders(file.key))", ""),
+        Edit(f"{REBALANCE}._hand_over", " and plans.are_members(plan.holders(file.key))", ""),
     ),
     _without(
         "code-frees-with-the-bucket",
         "The fragments of a deleted bucket go while members still have its records.",
         test_files.test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record,
-        Edit(f"{CODES}.garbage_collection:Freeing.are_freed", "_is_empty(txn, bucket_id)", "True"),
+        Edit(
+            f"{CODES}.garbage_collection:FragmentCollector.are_freed",
+            "_is_empty(txn, bucket_id)",
+            "True",
+        ),
     ),
 )

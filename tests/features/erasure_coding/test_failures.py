@@ -37,8 +37,8 @@ def settle(cluster: CodedCluster, times: int = 3) -> None:
 
 
 def is_checking(cluster: CodedCluster) -> bool:
-    tasks = [node.codes.rebuilding for node in cluster.up]
-    return any(task.is_checking(walk.plan) for task in tasks for walk in task.walks.values())
+    tasks = [node.erasure_coding.rebuilding for node in cluster.up]
+    return any(task.is_checking(scan.plan) for task in tasks for scan in task.scans.values())
 
 
 @pytest.mark.parametrize("lost", [0, 4])
@@ -95,7 +95,7 @@ def test_a_holder_that_hangs_does_not_stop_a_rebuild() -> None:
     cluster.replace_disks(empty)
     for link in cluster.around(hanging):
         link.hang = True
-    others = [node.codes.rebuilding for node in cluster.up if node.name != hanging]
+    others = [node.erasure_coding.rebuilding for node in cluster.up if node.name != hanging]
     for _ in range(20):
         cluster.pass_time(2)
         for task in others:
@@ -125,7 +125,7 @@ def test_chunks_that_are_no_stripe_are_refused(k: int, index: int, indexes: tupl
     cluster = CodedCluster(3)
     op = ComputeChunk(k, index, tuple([Source(each, bytes(32), "n1") for each in indexes]))
     with pytest.raises(BadRequest):
-        cluster.run(cluster.nodes["n1"].codes.builder.stripes.compute_for_peer(op))
+        cluster.run(cluster.nodes["n1"].erasure_coding.builder.stripes.compute_for_peer(op))
 
 
 def test_a_chunk_file_that_somebody_has_deleted_is_back_after_a_read() -> None:
@@ -145,7 +145,7 @@ def test_a_corrupt_row_stays_until_all_owners_have_heard_of_it() -> None:
     table.set(table.keys[0], table.values[table.keys[0]][:-1])
     for link in cluster.around(name):
         link.refuse = lambda op: Overloaded("work") if isinstance(op, FragmentsLost) else None
-    cluster.nodes[name].codes.moving.look_at(table.keys[0][:8], table.keys[0])
+    cluster.nodes[name].erasure_coding.rebalance.look_at(table.keys[0][:8], table.keys[0])
     cluster.work()
     for link in cluster.around(name):
         link.refuse = lambda op: None
@@ -187,7 +187,7 @@ def test_a_file_is_cut_although_a_longer_version_has_its_last_chunk_uncut() -> N
 def test_the_fragments_of_a_wider_code_are_shown_until_they_are_freed() -> None:
     cluster = stored()
     cluster.set_code("off")
-    codes = cluster.nodes["n1"].codes
+    codes = cluster.nodes["n1"].erasure_coding
     (plan,) = filter(None, map(codes.plans.of, codes.plans.watched))
     replies = cluster.run(codes.status.find_fragments(plan, b"k"))
     assert sum(len(reply.fragments) for reply in replies.values()) == 6
@@ -226,7 +226,7 @@ def test_a_disk_that_is_lost_again_during_its_rebuild_is_filled_in_the_end() -> 
     cluster.replace_disks(name)
     owner = next(node for node in cluster.up if node.name != name and node.owned("k").versions)
     while not cluster.fragments(name):
-        assert cluster.run(owner.codes.rebuilding.step())
+        assert cluster.run(owner.erasure_coding.rebuilding.step())
     cluster.replace_disks(name)
     settle(cluster)
     assert disks(cluster) == before

@@ -12,7 +12,7 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 MIB, BLOCK = 1024 * 1024, 4096
 
 
-def room(sizes: list[int], k: int = 4, m: int = 2) -> int:
+def memory(sizes: list[int], k: int = 4, m: int = 2) -> int:
     """Return the bytes that the chunks of a file take with a code, in whole blocks of a disk."""
     *stripes, last = (sizes[at : at + k] for at in range(0, len(sizes), k))
     length = longest_chunk(k, len(stripes) + 1, last)
@@ -28,7 +28,7 @@ def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
     for whole in range(8, 60):
         for rest in (0, 1, BLOCK + 1, *range(MIB // 8, MIB, MIB // 8), MIB - 1):
             sizes = [MIB] * whole + [rest] * bool(rest)
-            assert room(sizes + list_of_parts) < 1.58 * sum(sizes), (whole, rest)
+            assert memory(sizes + list_of_parts) < 1.58 * sum(sizes), (whole, rest)
 
 
 def test_the_rule_never_changes() -> None:
