@@ -14,7 +14,7 @@ def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> No
     cluster.send_elsewhere(name)
     page = show(cluster, width=400)
     page.wait_for_text("Sent elsewhere")
-    assert page.text("h1").startswith(f"The webhook {name} does not answer")
+    assert page.text("h1").startswith(f"The webhook {name} is unreachable")
     text = " ".join(page.text(".deliveries").split())
     assert text.startswith(f"photos tells its changes to the webhook {name}")
     for words in (

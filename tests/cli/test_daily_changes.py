@@ -21,7 +21,7 @@ def test_webhooks_are_added_listed_and_removed(store: ScriptedNode) -> None:
     assert rows[2] == ["shared", f"http://{IP}:8080", "no", "bucket"]
     assert run("add photos shared").exit_code == 0
     assert "several webhooks" in run("rm photos").stderr
-    assert "events of photos will stop" in run("forget shared").stderr
+    assert "Event delivery for photos will stop" in run("forget shared").stderr
     for words in ("rm photos shared", "rm photos", "forget shared"):
         assert run(f"{words} --yes").exit_code == 0
     assert (run("rm photos").exit_code, run("ls").stdout) == (3, "")

@@ -48,7 +48,7 @@ def mirrored(store: ScriptedNode) -> ScriptedNode:
             "A repair overwrites 1 file and deletes 1 file in http://far/docs",
         ),
         ("resume docs --overwrite", "This overwrites 1 file and deletes 1 file in http://far/docs"),
-        ("resume docs --fetch", "This brings 2 files here from http://far/docs."),
+        ("resume docs --fetch", "This imports 2 files from http://far/docs."),
     ],
 )
 def test_a_command_that_may_cost_files_shows_how_many_and_asks(mirrored, words, question):

@@ -182,7 +182,7 @@ def test_encrypted_files_stay_encrypted(scene, default):
 def test_an_encrypted_file_is_kept_from_garage(scene):
     scene.put("secret", ServerSideEncryption="AES256")
     scene.add()
-    assert "has to offer SSE-S3" in scene.wait(status=1)
+    assert "must support SSE-S3" in scene.wait(status=1)
     assert scene.read(scene.store.client()) == {}
 
 

@@ -161,7 +161,7 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         # Requests that the process has begun may fail. Later ones wait, but only for `RETURN_S`.
         load.strict_from, load.strict_until = math.inf, reactor.seconds() + RETURN_S
         os.kill(children(host)[2], signal.SIGKILL)
-        await logs(host, "Process 2 has ended by signal 9")
+        await logs(host, "Process 2 exited by signal 9")
         load.strict_from = reactor.seconds()
         listing = await Client().ask(
             "GET", f"{host.url}/v1/buckets/b/objects", None, {"Connection": "close"}

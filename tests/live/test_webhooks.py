@@ -55,7 +55,7 @@ async def test_the_thumbnail_maker_gets_what_it_missed_although_the_sender_dies(
         assert asked.status == 200
         await cluster.ask("n1", "PUT", f"/v1/buckets/photos/{path}", photo.getvalue())
         failing = await until(find_failing, "the webhook fails")
-        assert failing["last_error"] == f"Nothing listens at 127.0.0.1:{port}."
+        assert failing["last_error"] == f"Connection refused by 127.0.0.1:{port}."
         cluster[failing["member"]].kill()
         other = min(set(own) - {failing["member"]})
         maker = subprocess.Popen(
@@ -96,7 +96,7 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
         for host, ca, why in (
             ("localhost", "", "No trusted authority"),
             ("localhost", wrong, "No trusted authority"),
-            ("127.0.0.1", right, "Its host names .* lack 127.0.0.1"),
+            ("127.0.0.1", right, "Its subjectAltName does not include 127.0.0.1"),
         ):
             with pytest.raises(DeliveryFailed, match=f"certificate is not valid. {why}"):
                 await ask(host, ca)

@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 _BYTES = {protocol.MEDIA_TYPE: bytes}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
-_ANSWERS = {200: Returned(_BYTES, "The result, for `dynamo backup`.")}
+_ANSWERS = {200: Returned(_BYTES, "A binary response for `dynamo backup`.")}
 _CHANGES = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
 """The requests that are about more than files."""
 
@@ -58,8 +58,8 @@ class BackupApi:
         if catalog.sealing_keys and request.access.kind != "admin" and not is_here:
             raise AccessDenied(
                 "access_denied",
-                "This node asks for no admin token, so it gives the cluster's keys only to clients "
-                "on its own machine. Run the command there, or set `access: keys`.",
+                "This node requires no admin token, so it exports the cluster's keys only to "
+                "clients on its own machine. Run the command there, or set `access: keys`.",
             )
         return _answer(catalog)
 
@@ -92,7 +92,9 @@ class BackupApi:
         return _answer(await source.read_records(wanted.names))
 
     @app.route("/v1/backup/content", methods=["POST"])
-    @_described(Refused("replaced", "The version is gone."), Refused("missing", CONTENT_MISSING))
+    @_described(
+        Refused("replaced", "The version no longer exists."), Refused("missing", CONTENT_MISSING)
+    )
     async def read_content(self, request: Request) -> None:
         """Read bytes of a large file as they are stored."""
         wanted = await _read(request, protocol.ContentWanted)
@@ -111,7 +113,7 @@ class BackupApi:
             raise Refused("missing", CONTENT_MISSING) from None
 
     @app.route("/v1/backup/verify", methods=["POST"])
-    @_described(Refused("replaced", "The version is gone."))
+    @_described(Refused("replaced", "The version no longer exists."))
     async def verify_content(self, request: Request) -> Answer:
         """Tell whether a range of a large file can be read, without sending it."""
         wanted = await _read(request, protocol.ContentWanted)
@@ -193,13 +195,13 @@ async def _read(request: Request, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise BadRequest("bad_body", f"This is no request of `dynamo backup`: {error}.") from None
+        raise BadRequest("bad_body", f"Invalid backup request: {error}.") from None
 
 
 def _check_name(key: str, version_id: str) -> None:
     check_key(key)
     if not is_id(version_id):
-        raise BadRequest("bad_body", f"{version_id[:60]!r} is no id of a version.")
+        raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 
 def _answer(value: object) -> Answer:

@@ -129,7 +129,7 @@ class ClusterCatalog:
         """Add sealing keys and missing entries, and apply changes of permissions."""
         for key in wanted.sealing_keys:
             if len(key) != SEALING_KEY_BYTES:
-                raise BadRequest("bad_body", "This is no key of a cluster.")
+                raise BadRequest("bad_body", "A cluster encryption key has an invalid length.")
             await self.sealing.adopt(key)
         bucket = None if wanted.of is None else await self.find(wanted.of)
         table = PermissionTable(self.coordinator.buckets)
@@ -148,7 +148,9 @@ class ClusterCatalog:
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
         name, content, buckets = entry.name, entry.content, self.coordinator.buckets
         if not name.startswith(ENTRY_MARK) or name.startswith(LOCAL_ENTRIES):
-            raise BadRequest("bad_body", f"No backup has an entry named {name[:60]!r}.")
+            raise BadRequest(
+                "bad_body", f"The entry {name[:60]!r} cannot be restored from a backup."
+            )
         target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
             if not (await buckets.latest(key_entry_name(right.key_id))).is_there:
@@ -202,7 +204,7 @@ class ClusterCatalog:
             rules = Notification.decode(texts.get(NOTIFICATION, "")).rules
             mirrors = msgspec.json.decode(texts.get(REPLICATION) or "[]", type=list[MirrorRule])
         except msgspec.MsgspecError as error:
-            raise BadRequest("bad_body", f"A document is not valid: {error}.") from None
+            raise BadRequest("bad_body", f"Invalid bucket configuration: {error}.") from None
         if rules:
             position = (await self.feed.read(bucket.name, None)).next
             start = WebhookStart(self.coordinator.replicas.rng.randbytes(4).hex(), position, now_ms)
@@ -252,5 +254,5 @@ def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
             try:
                 return msgspec.msgpack.decode(content, type=kind)
             except msgspec.MsgspecError as error:
-                raise BadRequest("bad_body", f"An entry is not valid: {error}.") from None
+                raise BadRequest("bad_body", f"Invalid remote or webhook: {error}.") from None
     return None

@@ -33,7 +33,7 @@ LISTED_MAX = 1000
 
 VERIFIED_AT_ONCE = 4
 
-CONTENT_MISSING = "No node that answers has all of its content."
+CONTENT_MISSING = "Some of the file's content is not on any reachable node."
 
 
 def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
@@ -66,7 +66,7 @@ class BackupSource:
                 key, version_id = name.partition("\0")[0], version_id_of(name)
                 if key and version_id:
                     if record is UNREADABLE:
-                        why = "Too few nodes can read it."
+                        why = "Too few replicas of the file are readable."
                         records.append(SavedRecord(key, version_id, problem=why))
                     elif live := record.siblings():
                         described = tuple([describe_version(version) for version in live])
@@ -141,4 +141,4 @@ class BackupSource:
             if is_wanted and wanted.start < wanted.stop <= version.size:
                 meta = {name: text for name, text in version.meta.items() if name != KEY_META}
                 return found, replace(version, meta=meta)
-        raise Refused("replaced", "Clients have replaced it each time before it could be read.")
+        raise Refused("replaced", "The file was overwritten during every attempt to read it.")

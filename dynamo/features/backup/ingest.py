@@ -127,9 +127,13 @@ class RestoreTarget:
         coordinator, properties = self.coordinator, self.bucket.properties
         keeps_latest = properties.conflicts == "latest"
         if keeps_latest and len(saved.versions) > 1:
-            return RecordOutcome("failed", "It has siblings, and the bucket keeps none.")
+            return RecordOutcome(
+                "failed", "The file has siblings, but the bucket uses last-write-wins."
+            )
         if saved.version_id != NULL and not has_versions(properties):
-            return RecordOutcome("failed", "It is a version, and the bucket keeps none.")
+            return RecordOutcome(
+                "failed", "The file has a version id, but the bucket is unversioned."
+            )
         held = await self._read_held(saved)
         damaged: dict[int, Version] = {}
         context: Context = {}
@@ -199,10 +203,14 @@ class RestoreTarget:
                 count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
                 segments = await parts.read(saved.upload_id, count)
                 if len(segments) < count:
-                    raise NotReady("A client has ended the upload that had a part of its content.")
+                    raise NotReady(
+                        "A client aborted the multipart upload used to restore the file."
+                    )
                 draft = await parts.join(target, [*segments, draft], part_list)
             if draft.size != saved.size:
-                raise BadRequest("bad_body", "The content does not have the size of its version.")
+                raise BadRequest(
+                    "bad_body", "The content length does not match the version's size."
+                )
             if damaged is not None:
                 self._check_lock(damaged, draft)
             await target.commit(finish_draft(draft, saved, stamp), seen)
@@ -247,7 +255,7 @@ def _plan_repair(
     for number in filter(matched.__contains__, unreadable):
         context = join_contexts(context, {matched[number].actor: matched[number].counter})
     if any(each.counter <= context.get(each.actor, 0) for each in others):
-        raise Refused("siblings", f"Its repair would replace a sibling. {_RESTORE_BESIDE}")
+        raise Refused("siblings", f"Repairing the file would replace a sibling. {_RESTORE_BESIDE}")
     return {n: v for n, v in matched.items() if v.counter <= context.get(v.actor, 0)}, context
 
 

@@ -177,7 +177,9 @@ class Acceptor:
 
     async def _hand_over(self, op: TakeOver) -> PeerReply:
         if self.has_forgotten:
-            raise Corrupt("This node has lost its promises, and asks the other members for them.")
+            raise Corrupt(
+                "This node has lost its Paxos promises, and is recovering them from other members."
+            )
         if not op.ballot:
             return ProposalsReply(self.promises.highest)
         await self.promise_all(op.ballot)
@@ -185,7 +187,7 @@ class Acceptor:
         size, last = 0, b""
         for row, proposal in proposal_rows.walk(self.records.engine.view(), op.after):
             if proposal is None:
-                raise Corrupt("A proposal on this node is corrupt and waits for its repair.")
+                raise Corrupt("A Paxos proposal on this node is corrupt and awaiting repair.")
             size += size_of(proposal.record)
             if found and size > RECORD_BYTES_MAX:
                 return ProposalsReply(self.promises.highest, tuple(found), last)

@@ -60,7 +60,7 @@ class OldProposals(Task):
                     frees_space=True,
                 )
         except DynamoError as error:
-            log.debug("A proposal stays for now: {why}", why=error)
+            log.debug("A stale Paxos proposal cannot be resolved yet: {why}", why=error)
         if self._due:
             return True
         self._seen.clear()
@@ -72,8 +72,9 @@ class OldProposals(Task):
         found = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
         if acceptor.has_forgotten or any(not ballot for _, ballot in found):
             log.error(
-                "The disk has damaged a vote on a conditional write. This node compares its data "
-                "with the other owners, and votes again after that. If this recurs, check the disk."
+                "The Paxos state for conditional writes is corrupt on disk. This node will vote "
+                "again after it has synchronized with the other owners. If this recurs, check "
+                "the disk."
             )
             await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
             await acceptor.drop_damage()

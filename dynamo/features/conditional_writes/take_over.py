@@ -100,7 +100,7 @@ class ProposalTakeOver:
         try:
             await with_chunks(self.view, here, lambda: self.acceptor.store(proposal))
         except (MissingChunks, NoSuchBucket) as error:
-            log.debug("A proposal is left out, because nobody can complete it: {why}", why=error)
+            log.debug("Skipping a Paxos proposal that cannot be completed: {why}", why=error)
 
 
 async def _ask_each(
@@ -121,4 +121,4 @@ async def _ask_each(
 
 
 def _silent(name: str, result: object, seconds: float) -> NoReturn:
-    raise PeerUnreachable(name, f"said nothing for {seconds:g} s")
+    raise PeerUnreachable(name, f"did not respond within {seconds:g} s")

@@ -104,9 +104,9 @@ class ConditionalWriter:
         bucket, quorum = self._settings(order)
         if not quorum.is_exact:
             raise NotOffered(
-                "Conditional writes need a bucket with conflicts: latest and quorum: strict, and a "
-                "majority of its copies for w. Buckets that are made through S3 have that. Change "
-                "these settings, and do not weaken them in the request."
+                "Conditional writes need a bucket with conflicts: latest and quorum: strict, and "
+                "w of at least a majority of replicas. Buckets created through S3 qualify. "
+                "Change these settings, and do not weaken them in the request."
             )
         protocol = self.replicas.view.protocol
         if not protocol.all_speak(CONDITIONAL_WRITES):
@@ -140,7 +140,9 @@ class ConditionalWriter:
         replicas, table = self.replicas, self.replicas.buckets.table
         bucket = table.live.get(proposal.bucket_id)
         if bucket is None and proposal.bucket_id not in table.gone:
-            raise NotReady("The bucket of a proposal is unknown here, or may be undeleted.")
+            raise NotReady(
+                "The bucket of a Paxos proposal is unknown here, or may still be undeleted."
+            )
         if bucket is None or bucket.properties.conflicts != "latest":
             return proposal.ballot
         quorum = replicas.quorum_for(bucket, STRICT, "write")
@@ -183,7 +185,7 @@ class ConditionalWriter:
             losses += 1
             longest = backoff(losses + 1, *PAUSE_S)
             await deferLater(replicas.clock, replicas.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
-        raise NotReady("Too many clients write this file at the same time. Try again.")
+        raise NotReady("Too many concurrent writes to this file. Try again.")
 
     def _settings(self, order: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
         """Return the present state of the bucket, and the options of a write to it."""
@@ -210,8 +212,8 @@ class ConditionalWriter:
         may_have_proposal = request.may_have_proposal
         if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
             raise NotReady(
-                "The file was written so often since this request began that nobody knows if the "
-                "request was among these writes. Read the file before you write it again."
+                "The outcome of this request is unknown, because the file has been overwritten "
+                "too often since it began. Read the file before you write it again."
             )
         newest = None
         if versioning_of(bucket.properties):
@@ -237,8 +239,9 @@ class ConditionalWriter:
         replicas, known, versioning = self.replicas, one.known, versioning_of(bucket.properties)
         if versioning != "Enabled" and not proposals.has_place(known):
             raise NotReady(
-                "The file was deleted while its bucket kept siblings. It takes conditional writes "
-                "when all members have forgotten it, which needs all of them up. Try again later."
+                "The file was deleted while its bucket kept siblings. Conditional writes work "
+                "once its tombstone is purged, which requires all members to be up. Try again "
+                "later."
             )
         draft = request.draft
         if draft is None:
@@ -350,6 +353,5 @@ def _error(refusal: Refusal, bucket: Bucket, order: ConditionalOrder) -> Excepti
     if refusal == "missing":
         return NoSuchFile(bucket.name, order.key)
     return PreconditionFailed(
-        "The file is not as the request's condition expects, so nothing was changed. Read the "
-        "file, and decide again."
+        "The precondition failed, so nothing was changed. Read the file again before retrying."
     )

@@ -31,4 +31,4 @@ class CoroutineGroup(dict[Deferred[Any], None]):
     def _ended(self, result: object, running: Deferred[None]) -> None:
         del self[running]
         if isinstance(result, Failure) and not result.check(CancelledError, DynamoError):
-            log.failure("A delivery had an unexpected error", failure=result)
+            log.failure("Unexpected error in a webhook or mirror worker", failure=result)

@@ -13,14 +13,14 @@ Json = Mapping[str, Any]
 ROWS_MAX = 10
 """Deliveries that are listed unless all are wanted."""
 
-HEAD = ("BUCKET", "GOES TO", "STATE", "WAITING", "BEHIND", "SENT")
+HEAD = ("BUCKET", "TARGET", "STATE", "WAITING", "BEHIND", "SENT")
 NOUNS = {"webhook": "webhook", "copy": "mirror"}
 
 _STATES = {
-    "failing": "fails",
-    "unserved": "is not sent",
-    "unknown": "not known",
-    "sending": "sends",
+    "failing": "failing",
+    "unserved": "not running",
+    "unknown": "unknown",
+    "sending": "sending",
     "current": "up to date",
 }
 """The words for each state, those that need somebody first."""
@@ -33,7 +33,7 @@ def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool
     if shown:
         print_table(HEAD, [_row(each, now) for each in shown], right="WAITING BEHIND SENT")
     if more := len(ordered) - len(shown):
-        print_text(f"{number(more)} more {'is' if more == 1 else 'are'} not listed (--all does).")
+        print_text(f"{number(more)} more {'is' if more == 1 else 'are'} not listed (use --all).")
     for sentence in dict.fromkeys(text for each in shown for text in _failures(each)):
         print_text(sentence)
 
@@ -52,9 +52,9 @@ def _target(delivery: Json) -> str:
 def _row(delivery: Json, now: float) -> tuple[str, ...]:
     state = _STATES.get(delivery["state"]) or str(delivery["state"])
     if delivery.get("held") and not delivery["failing_since_ms"]:
-        state = "stopped" if delivery["is_stopped"] else "holds files"
+        state = "stopped" if delivery["is_stopped"] else "conflicts"
     elif delivery["state"] == "sending" and has_only_refused(delivery):
-        state = "lacks files"
+        state = "files rejected"
     elif delivery["failing_since_ms"]:
         state += f" for {span(now - delivery['failing_since_ms'] / 1000)}"
     is_known = delivery["state"] not in ("unknown", "unserved")
@@ -87,16 +87,17 @@ def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
         # Unless something else fails, the node's sentence has the files and both ways out.
         short = (
-            f"It holds {spoken_count(delivery['held'], 'file')}. `dynamo doctor` says what to do."
+            f"It skips {spoken_count(delivery['held'], 'file')} in conflict. Run `dynamo doctor` "
+            "for advice."
         )
         why = short if delivery["failing_since_ms"] else delivery["last_error"]
-        yield f"The {_target(delivery)} waits for you. {why}"
+        yield f"The {_target(delivery)} needs a decision. {why}"
     if delivery["failing_since_ms"]:
-        verb = "waits" if delivery["is_unreadable"] else "fails"
+        verb = "is blocked" if delivery["is_unreadable"] else "is failing"
         yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
         count, examples = name_refused(delivery)
-        yield f"The {_target(delivery)} refuses {count} of {delivery['bucket']}: {examples}."
+        yield f"The {_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
     if lacking := delivery.get("omissions"):
         bucket = delivery["bucket"]
         yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(lacking)}."

@@ -213,7 +213,7 @@ class DeliveryWorker:
             except Exception as error:
                 if self._is_stopped:
                     return
-                why = f"The changes cannot be read. {self._explain(error)}"
+                why = f"The change feed cannot be read. {self._explain(error)}"
                 self._unreadable = (self._unreadable[0] or self._wall_ms(), why)
                 self._unread_ms = self._unread_ms or self._unreadable[0]
                 await deferLater(self._clock, backoff(retries, RETRY_S, PAUSE_MAX_S))
@@ -267,8 +267,8 @@ class DeliveryWorker:
         if self.delivery.start != EVERYTHING:
             progress.skips_before_ms = max(self.delivery.created_ms, since_ms - LATE_MS)
         log.warn(
-            "The {kind} {target} has been away from bucket {bucket!r} for longer than "
-            "events.keep_seconds. It gets the files that have changed, but may miss deletes.",
+            "The {kind} {target} lags behind bucket {bucket!r} by more than events.keep_seconds. "
+            "It will receive the changed files, but may miss deletes.",
             **name_delivery(self.record.bucket, self.delivery),
         )
         self._note_change()
@@ -420,7 +420,7 @@ class DeliveryWorker:
         why = "This node had an unexpected error. Its log has the details."
         troubles = (self._unreadable, self._lost, self._unaudited)
         if why not in self._progress.last_error + "".join(text for _, text in troubles):
-            log.failure("A delivery failed and is tried again", failure=Failure(error))
+            log.failure("A delivery failed and will be retried", failure=Failure(error))
         return why
 
     # Saving.

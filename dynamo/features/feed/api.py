@@ -25,8 +25,10 @@ WAIT_S_MAX = 60.0
 """Seconds after which a reader gets an empty page, even if it would wait longer."""
 
 _PARAMETERS: Named = {
-    "after": about(str, "`next` of the last page. `0` begins with all files. By default: now."),
-    "wait": about(float, "Seconds to wait for a change. Above 60 it counts as 60.", ge=0, lt=10**9),
+    "after": about(
+        str, "`next` from the previous page, or `0` to start with all existing files. Default: now."
+    ),
+    "wait": about(float, "Seconds to wait for a change, capped at 60.", ge=0, lt=10**9),
     **PREFIX,
     **PAGE_LIMIT,
 }
@@ -82,7 +84,7 @@ class ChangesApi:
         """
         if request.access.kind == "nobody":
             # A reader makes the nodes keep a log and tombstones.
-            raise AccessDenied("access_denied", "The feed of a bucket needs an access key.")
+            raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
         name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
         wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
         if SECONDS.fullmatch(wait) is None:

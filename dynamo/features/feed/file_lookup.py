@@ -182,7 +182,7 @@ def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str
     if owners.majorities.is_met(counting):
         return ""
     said = (
-        f"{name} {'still fetches its data' if name in copies else 'did not answer'}"
+        f"{name} {'is catching up' if name in copies else 'did not respond'}"
         for name in sorted(set(owners.all_owners) - counting)
     )
-    return f"It needs most owners of a changed file, but {' and '.join(said)}."
+    return f"It needs a majority of a changed file's owners, but {' and '.join(said)}."

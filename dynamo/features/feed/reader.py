@@ -196,14 +196,16 @@ class FeedReader:
         news = {name: replies[name].news for name in sorted(replies)}
         if 2 * len(hosts_of(news)) < len(hosts_of(members)):
             silent = ", ".join(hosts_of(name for name in members if name not in news))
-            raise NotReady(f"A feed needs at least half of the nodes, and {silent} did not answer.")
+            raise NotReady(
+                f"The change feed needs at least half of the nodes, but {silent} did not respond."
+            )
         return news
 
     async def _read_page(
         self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
     ) -> _Outcome:
         if position.bucket_id != bucket.bucket_id:
-            raise PositionExpired("This position is of another bucket, or of a deleted one.")
+            raise PositionExpired("This position belongs to a different or deleted bucket.")
         coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
@@ -226,7 +228,10 @@ class FeedReader:
         if looker.why_held and len(outcome.changes) < limit:
             outcome = await self._read_ahead(looker, outcome, limit - len(outcome.changes))
         if page.is_held_up and not (page.has_moved or outcome.has_more):
-            raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
+            raise NotReady(
+                "The change feed is temporarily unavailable. "
+                f"{looker.why_held or 'A node is unresponsive.'}"
+            )
         return outcome
 
     async def _look(self, looker: Looker) -> None:

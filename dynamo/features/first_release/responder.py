@@ -40,7 +40,7 @@ class FirstReleaseRequests:
         age_s = (self.writer.replication.stamps.wall_ms() - wall_ms_of(op.stamp)) / 1000
         if age_s > FORWARD_S and self.buckets.view.was_away():
             # The sender has asked another node since. This try could replace a newer write.
-            raise NotReady("This node stood still while the write waited for it.")
+            raise NotReady("This node stalled while the write was queued.")
         kept = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
         quorum = QuorumOptions(
             n=op.n,

@@ -63,8 +63,8 @@ class FirstRelease:
     async def shut_out(self, what: str) -> None:
         if older := first_release_members(self.view.protocol):
             raise NotReady(
-                f"The release on {spoken_names(older)} does not know {what}. Upgrade all members, "
-                "then try again."
+                f"The release on {spoken_names(older)} does not support {what}. Upgrade all "
+                "members, then try again."
             )
         await self.view.protocol.raise_oldest(RESERVED_DOTS)
 
@@ -94,7 +94,7 @@ class FirstRelease:
                     asked = self.view.replica(name).call(_coordinate(order, stamp))
                     return _result(order, await asked.addTimeout(patience, self.clock))
                 except TimeoutError:
-                    refusal = PeerUnreachable(name, f"said nothing for {patience:g} s")
+                    refusal = PeerUnreachable(name, f"did not respond within {patience:g} s")
                 except (PeerFault, StorageFault, Overloaded, NotReady) as error:
                     refusal = error
         if isinstance(refusal, QuorumNotMet | StorageFull | Overloaded):

@@ -182,8 +182,8 @@ class MirrorsApi:
         name, remote = wanted.remote, mirrors.remotes.all().get(wanted.remote)
         if remote is None or not remote.is_for(source, there):
             raise bad_mirror(
-                f"There is no remote {name!r} that this bucket may use. Give a URL with http:// or "
-                "https://, or ask an operator for `dynamo remote add`."
+                f"There is no remote {name!r} that this bucket may use. Specify an http:// or "
+                "https:// URL, or ask an operator to run `dynamo remote add`."
             )
         route = (name, there, check_prefix(wanted.prefix))
         _require_right(request, "GetObject", source, wanted.prefix)
@@ -214,7 +214,7 @@ class MirrorsApi:
         "Mirrors",
         needs="PutReplicationConfiguration",
         path=_ID,
-        answers={204: Returned(text="It has ended.")},
+        answers={204: Returned(text="The mirror was removed.")},
         errors=(_NO_MIRROR,),
     )
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
@@ -257,15 +257,15 @@ class MirrorsApi:
             ):
                 raise AccessDenied(
                     "access_denied",
-                    "Only the admin may fetch from a remote that all buckets share, because it may "
-                    "have the files of others.",
+                    "Only the admin may fetch from a shared remote, because it may contain other "
+                    "users' files.",
                 )
         what = f"{source.name} to {mirror.remote}, {decision or 'no decision'}"
         request.audit_note = AuditNote(target=what, is_change=True)
 
         def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
             if known is None:
-                raise Refused("no_such_mirror", "Somebody has ended the mirror just now.")
+                raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
             new = known.resumed(now_ms, decision)
             return replace(new, verified_ms=new.resumed_ms) if wanted.verified else new
 
@@ -339,7 +339,7 @@ class MirrorsApi:
         for mirror in mirrors_of(changed.properties):
             if mirror.route == route:
                 return self._describe(changed, mirror)
-        raise Refused("no_such_mirror", "Somebody has ended the mirror just now.")
+        raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
 
     def _describe(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:
         """Return the fields of `_Mirror`."""

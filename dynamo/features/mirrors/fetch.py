@@ -82,7 +82,7 @@ class Fetcher:
         target = self.uploader.target
         head = await target.head(key, copy.id_there)
         if copy.etag and etag_in(head) != copy.etag:
-            raise DeliveryFailed("The copy has changed while it was read.")
+            raise DeliveryFailed("The target copy changed while it was being read.")
         query = {"versionId": copy.id_there} if copy.id_there else {}
         tags = await self.uploader.read_tags(key, query)
         async with aclosing(read_copy(target, key, copy.id_there, head)) as pieces:
@@ -108,7 +108,7 @@ class Fetcher:
             await target.commit(replace(draft, stamp=stamp, etag=etag), context)
         await self.source.announce(stamp)
         if (await self.source.read_one(WantedFile(held.key), held.id)).version.stamp != stamp:
-            raise DeliveryFailed("The file has changed here while its copy was fetched.")
+            raise DeliveryFailed("The source file changed while its copy was being fetched.")
 
 
 def _is_taken(held: Original, stamp: int) -> bool:

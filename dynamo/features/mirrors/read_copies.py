@@ -67,7 +67,7 @@ def size_in(head: TargetAnswer) -> int:
     """Return the size in the answer to a HEAD. Raise `DeliveryFailed` if the copy is gone."""
     text = head.headers.get(b"content-length", b"")
     if head.status != 200 or not text.isdigit():
-        raise DeliveryFailed("The copy is gone, or the other store does not tell its size.")
+        raise DeliveryFailed("The copy no longer exists, or the target did not report its size.")
     return int(text)
 
 
@@ -81,7 +81,9 @@ async def read_copy(
         headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
         answer = await target.ask("GET", key, query, headers=headers)
         if len(answer.body) != stop - start or etag_in(answer) not in ("", etag_in(head)):
-            raise DeliveryFailed("The copy has changed while it was read, or is cut short.")
+            raise DeliveryFailed(
+                "The target copy changed while it was being read, or is truncated."
+            )
         yield answer.body
 
 
@@ -102,10 +104,10 @@ class ContentCheck:
             return ""
         loaded = await self.source.load(original)
         if loaded.version.deleted or loaded.version.place != original.version.place:
-            raise DeliveryFailed("The file has changed while it was compared.")
+            raise DeliveryFailed("The file changed during the comparison.")
         head, size = await self.target.head(original.key, id_there), loaded.version.size
         if size_in(head) != size:
-            return "It has another size."
+            return "The size differs."
         async with (
             aclosing(self.source.stream(loaded, 0, size)) as own,
             aclosing(read_copy(self.target, original.key, id_there, head)) as pieces,
@@ -113,5 +115,5 @@ class ContentCheck:
             here = StreamedBody(own, size)
             async for piece in pieces:
                 if piece != await here.read(len(piece)):
-                    return "It has another content."
+                    return "The content differs."
         return ""

@@ -95,7 +95,9 @@ class OfferReceiver:
     async def take_all(self) -> list[Reply]:
         """Return the reply to each offer."""
         if self.bucket.properties.conflicts != "latest":
-            raise bad_offer("The bucket keeps siblings, so it takes no offers.")
+            raise bad_offer(
+                "The target bucket keeps siblings, so it does not support native replication."
+            )
         replies = await results_in_batches(self._reply(offer) for offer in self.request.offers)
         await self.coordinator.closing.require_open(self.bucket)
         return replies
@@ -110,7 +112,7 @@ class OfferReceiver:
                 self.access.require(action, self.bucket.name, offer.key)
             is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
             if is_version and not versioning_of(self.bucket.properties):
-                raise bad_offer("The other bucket keeps no versions.")
+                raise bad_offer("The target bucket is unversioned.")
             if not can_lock(self.bucket.properties):
                 offer = replace(offer, notes=tuple(n for n in offer.notes if n.name not in LOCKS))
             reply = await self._take(offer)
@@ -170,7 +172,7 @@ class OfferReceiver:
             if not can_change(old, new, now_ms, bypass=False):
                 raise bad_offer("The retention of the copy cannot be shortened.")
         elif why := why_locked(held, now_ms, bypass=False):
-            raise bad_offer(f"The copy stays as it is. {why}")
+            raise bad_offer(f"The target copy cannot be replaced. {why}")
 
     async def _join_notes(self, held: Version, offer: Offer, found: ReadResult) -> None:
         notes = notes_for(offer, self.request.site, held.stamp, self._now())
@@ -257,7 +259,9 @@ class OfferReceiver:
         pieces = await self._parts_of(offer).read(upload_id, offer.pieces)
         if sum(piece.size for piece in pieces) != offer.size:
             await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
-            raise NotReady("The pieces of the file do not add up to its size. They are sent again.")
+            raise NotReady(
+                "The uploaded parts do not add up to the file size. The upload will be retried."
+            )
         return pieces
 
     def _now(self) -> int:

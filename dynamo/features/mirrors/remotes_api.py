@@ -36,7 +36,7 @@ BODY_BYTES_MAX = 32 * 1024
 RATE_MIN = 10_000
 """The lowest limit of a bandwidth, in bytes per second. Slower requests would time out."""
 
-REMOTE_FAILED = Refused("remote_failed", "The other store cannot be used.")
+REMOTE_FAILED = Refused("remote_failed", "The remote store is unreachable or rejected the request.")
 
 _NAME: Named = {"name": about(str, "The name of a remote.")}
 T = TypeVar("T")
@@ -140,7 +140,7 @@ class RemotesApi:
         return json_answer(_describe(name, remote))
 
     @app.route("/v1/remotes/<name>", methods=["DELETE"])
-    @describe("Mirrors", path=_NAME, answers={204: Returned(text="The remote is forgotten.")})
+    @describe("Mirrors", path=_NAME, answers={204: Returned(text="The remote was removed.")})
     async def delete_remote(self, request: Request, name: str) -> Answer:
         """Forget a remote and its key. Its mirrors stop, and the copies stay."""
         read_query(request, NO_PARAMETERS)
@@ -154,7 +154,9 @@ class RemotesApi:
         except ValueError as error:
             raise bad_mirror(f"The URL {error}.") from None
         if url.path != "/":
-            raise bad_mirror("The URL of a remote has no path. A mirror names its bucket there.")
+            raise bad_mirror(
+                "The URL of a remote must not have a path. Specify the target bucket in the mirror."
+            )
         ca = wanted.ca
         try:
             if ca:
@@ -171,10 +173,12 @@ class RemotesApi:
             bytes_per_s=_named(wanted.bytes_per_second, old.bytes_per_s) or 0,
         )
         if not re.fullmatch(r"[\w-]{1,64}", remote.region, re.ASCII):
-            raise bad_mirror("A region has letters, digits and hyphens, as in eu-west-1.")
+            raise bad_mirror(
+                "A region may contain only letters, digits and hyphens, as in eu-west-1."
+            )
         if wanted.key_id is UNSET and not (wanted.secret or wanted.session_token):
             if old.key_id and old.url != remote.url:
-                raise bad_mirror("A key is not sent to a new address unasked. Give the key again.")
+                raise bad_mirror("The stored key is not reused for a new URL. Give the key again.")
             return remote
         key_id = _named(wanted.key_id, "")
         _check_key(StoreKey(key_id, wanted.secret, wanted.session_token))
@@ -185,11 +189,11 @@ class RemotesApi:
 def _check_key(key: StoreKey) -> None:
     """Raise `BadRequest` unless a key is empty, or a request can be signed with it."""
     if any(key) and not (key.id and key.secret):
-        raise bad_mirror("A key has an id and a secret. Give both, as key_id and secret.")
+        raise bad_mirror("An access key requires both key_id and secret.")
     if "," in key.id or not key.id.isprintable():
-        raise bad_mirror("key_id has a comma or a control character, which no signature can carry.")
+        raise bad_mirror("key_id must not contain a comma or a control character.")
     if "\0" in key.secret or not re.fullmatch("[!-~]*", key.session_token):
-        raise bad_mirror("secret or session_token has a character that no key has. Copy it again.")
+        raise bad_mirror("secret or session_token contains an invalid character. Copy it again.")
 
 
 def _named(value: T | UnsetType, old: T) -> T:

@@ -108,11 +108,11 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Capabilities | None:
 
 
 def _explain_refusal(greeting: Greeting, name: str) -> str:
-    start = "The other bucket has mirrors itself, so changes could go round for ever unless"
+    start = "The target bucket has mirrors itself, so replication could loop forever unless"
     if not greeting.keeps_latest:
         command = f"dynamo bucket set {name} --conflicts latest"
-        return f"{start} it keeps only the latest of concurrent versions. Run there: {command}"
-    return f"{start} the key owns it. Run there: dynamo key allow KEY --owner {name}"
+        return f"{start} it uses last-write-wins. Run on the target: {command}"
+    return f"{start} the access key owns it. Run on the target: dynamo key allow KEY --owner {name}"
 
 
 async def prepare(
@@ -136,9 +136,7 @@ async def prepare(
         await make_bucket(target, source)
         found = await _look_at(target, source)
     if found is None:
-        raise DeliveryFailed(
-            f"The other store has not made the bucket {target.name}.", is_down=True
-        )
+        raise DeliveryFailed(f"The target did not create the bucket {target.name}.", is_down=True)
     await note(found.site)
     return found
 
@@ -280,7 +278,7 @@ class Replicator:
     async def _look(self, is_fresh: bool) -> Capabilities:
         bucket = await self.coordinator.find_bucket(self.bucket.name)
         if bucket.bucket_id != self.bucket.bucket_id:
-            raise NotReady("The bucket was deleted and made again.")
+            raise NotReady("The bucket was deleted and recreated.")
         now = self.target.clock.seconds()
         is_old = is_fresh or now >= self._recheck_at
         if self._capabilities is None or is_old or bucket != self.bucket:

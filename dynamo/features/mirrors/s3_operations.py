@@ -106,7 +106,7 @@ def _read_rule(
         raise not_implemented(why)
     priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
-        raise invalid_argument("The ID is too long, or the Priority is no number.")
+        raise invalid_argument("The ID is too long, or the Priority is not a number.")
     remote, there, arn = _read_destination(rule.find("Destination"), bucket, remotes)
     prefix = check_prefix(_read_prefix(rule))
     return MirrorRule(
@@ -134,7 +134,7 @@ def _read_deletes(rule: Element) -> Deletes:
 
 def _refuse_enabled(parent: Element, name: str) -> None:
     if any(map(_is_enabled, parent.findall(name))):
-        raise not_implemented(f"{name} is not supported. Leave it out, or make it Disabled.")
+        raise not_implemented(f"{name} is not supported. Omit it, or set it to Disabled.")
 
 
 def _read_prefix(rule: Element) -> str:
@@ -142,9 +142,9 @@ def _read_prefix(rule: Element) -> str:
     if found is None:
         return child_text(rule, "Prefix") or ""
     if rule.find("Prefix") is not None:
-        raise malformed_xml("A Rule has either a Prefix or a Filter.")
+        raise malformed_xml("A Rule cannot have both a Prefix and a Filter.")
     if len(found) > 1:
-        raise malformed_xml("A Filter has either a Prefix or an And.")
+        raise malformed_xml("A Filter cannot have both a Prefix and an And.")
     return found.findtext(".//Prefix", "")
 
 
@@ -157,27 +157,27 @@ def _read_destination(
     for name in ("Metrics", "ReplicationTime"):
         _refuse_enabled(destination, name)
     if child_text(destination, "StorageClass") not in (None, "STANDARD"):
-        raise not_implemented("Copies have the storage class STANDARD.")
+        raise not_implemented("Only the storage class STANDARD is supported.")
     arn = child_text(destination, "Bucket") or ""
     found = _ARN.fullmatch(arn)
     if found is None:
-        raise invalid_argument("Name the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
+        raise invalid_argument("Specify the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
     there, named = check_bucket_there(found[2]), found[1] or child_text(destination, "Account")
     usable = [name for name, remote in remotes.items() if remote.is_for(bucket, there)]
     if named in usable:
         return str(named), there, arn if found[1] else ""
     if len(usable) == 1 and not named:
         return usable[0], there, arn
-    advice = f"Write arn:dynamo:s3::REMOTE:{there}, with one of these: {', '.join(usable)}."
+    advice = f"Use arn:dynamo:s3::REMOTE:{there}, with one of these remotes: {', '.join(usable)}."
     if not usable:
-        advice = "An operator allows one with: dynamo remote add NAME URL"
+        advice = "An operator can add one with: dynamo remote add NAME URL"
     raise invalid_request(f"{arn} names no remote that this bucket may use. {advice}")
 
 
 def _is_enabled(switch: Element | None) -> bool:
     status = "Enabled" if switch is None else child_text(switch, "Status")
     if status not in ("Enabled", "Disabled"):
-        raise malformed_xml("Each Status is Enabled or Disabled.")
+        raise malformed_xml("Status must be Enabled or Disabled.")
     return status == "Enabled"
 
 
@@ -220,9 +220,11 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
     try:
         request = _offers.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        raise invalid_request("The body has no offers.") from None
+        raise invalid_request("The body is not a valid replication request.") from None
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
-        raise invalid_request(f"Name a site, and make at most {OFFERS_MAX} offers.")
+        raise invalid_request(
+            f"A replication request needs a valid site id and at most {OFFERS_MAX} offers."
+        )
 
     bucket = await store.coordinator.find_bucket(call.bucket)
     receiver = OfferReceiver(

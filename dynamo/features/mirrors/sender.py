@@ -216,8 +216,8 @@ class MirrorSender:
                 findings.hold(wanted.key, "")
         if findings.is_stopped and not was_stopped:
             log.warn(
-                "The mirror of {bucket!r} to {address} has stopped, because that side has files "
-                "that this one has lost. `dynamo mirror ls` shows the ways to go on.",
+                "The mirror of {bucket!r} to {address} has stopped, because the target has files "
+                "that the source has lost. `dynamo mirror ls` shows how to resume it.",
                 bucket=replicator.bucket.name,
                 address=self.address,
             )

@@ -100,7 +100,7 @@ class Mirrors:
         """Return the replicator of a mirror. Raise `DeliveryFailed` if its remote is gone."""
         remote = self.remotes.all().get(mirror.remote)
         if remote is None or not remote.is_for(bucket, mirror.bucket):
-            why = f"No operator has allowed the remote {mirror.remote!r} for this mirror."
+            why = f"The remote {mirror.remote!r} does not exist, or this mirror may not use it."
             raise DeliveryFailed(why, is_down=True)
         # With a new key, a replicator goes on with its uploads. Temporary keys change every hour.
         keyless = msgspec.structs.replace(remote, key_id="", secret=b"")

@@ -121,7 +121,7 @@ class SourceBucket:
             self.bucket.name, wanted.key, options=STRICT, version_id=version_id
         )
         if found.bucket.bucket_id != self.bucket.bucket_id:
-            raise NotReady("The bucket was deleted and made again.")
+            raise NotReady("The bucket was deleted and recreated.")
         record, told = found.record, wanted.reported
         is_known = told is None or record.context.get(told.actor, 0) >= told.counter
         if not is_known and record.newest_stamp() < _stamp(told):
@@ -189,7 +189,9 @@ def _state_of(record: Record) -> Version:
     """Return the version that S3 shows of a record, or else its tombstone."""
     shown = record.siblings() or record.versions
     if shown and not shown[0].is_readable:
-        raise DeliveryFailed("Too few owners can read the file. Its copy stays as it is.")
+        raise DeliveryFailed(
+            "Too few replicas of the file are readable. The target copy is unchanged."
+        )
     return shown[0] if shown else ABSENT
 
 

@@ -112,7 +112,7 @@ class ClusterSync:
             replies = await self._offer([self._first_offer(state) for _, state in some])
             if any(each.has_mirrors not in (None, self.greeting.has_mirrors) for each in replies):
                 raise GreetingOutdated(
-                    "The other bucket has got a mirror, or lost it.", is_down=True
+                    "The mirror configuration of the target bucket has changed.", is_down=True
                 )
             pairs = zip(some, replies, strict=True)
             made = await results_in_batches(
@@ -216,7 +216,7 @@ class ClusterSync:
         """Compare the rest of a copy that is the same version as its original."""
         version, reason = state.version, ""
         if reply.has_other_notes:
-            reason = "It has other tags or locks."
+            reason = "The tags or object locks differ."
         elif self.contents is not None and reply.has_file and not is_delete_marker(version):
             id_there = state.id if self.greeting.has_versions else ""
             reason = await self.contents.explain(state, id_there)
@@ -275,7 +275,7 @@ class ClusterSync:
         if reply.upload_id:
             reply = await self._upload(state, offer, reply)
         if reply.verdict in ("wants", "asks", "newer"):
-            raise NotReady("The copy has changed while the file was sent.")
+            raise NotReady("The target copy changed during the transfer.")
         # Another sender may have been faster.
         self._note_end(state, replace(reply, verdict="stored") if reply.verdict == "has" else reply)
 
@@ -337,7 +337,9 @@ class ClusterSync:
         except (msgspec.MsgspecError, ValueError):
             replies = []
         if len(replies) != len(offers):
-            raise DeliveryFailed("The other cluster has not replied to all offers.", is_down=True)
+            raise DeliveryFailed(
+                "The target cluster returned an incomplete response.", is_down=True
+            )
         return replies
 
     def _note(self, key: str, mismatch: Mismatch) -> None:

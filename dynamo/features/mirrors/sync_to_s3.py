@@ -70,8 +70,8 @@ AT_ONCE = 8
 """Files of one page that are verified at the same time."""
 
 CUSTOMER_KEY = (
-    "The file is encrypted under a key that its owner keeps (SSE-C). Only another cluster of this "
-    "store can take such a file."
+    "The file is encrypted with a customer-provided key (SSE-C), and can only be replicated to "
+    "another Dynamo cluster."
 )
 
 _MD5 = re.compile("[0-9a-f]{32}")
@@ -136,7 +136,9 @@ class S3Sync:
                 first = first or (found and found._replace(is_mended=True, is_due=False))
                 if is_done:
                     return first
-            raise DeliveryFailed("The file or its copy has changed each time it was sent.")
+            raise DeliveryFailed(
+                "The file or its target copy changed during every replication attempt."
+            )
         except DynamoError as error:
             size = self._sizes.get(wanted.key, 0)
             if is_outage(error, size):
@@ -220,14 +222,14 @@ class S3Sync:
             return Mismatch("different", reason=why)
         head = head or await self._target.head(original.key, id_there)
         if not is_copy_of(original, head):
-            return Mismatch("different", reason="It has another size.")
+            return Mismatch("different", reason="The size differs.")
         etags = {original.version.etag, etag_in(head).lower()}
         if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
-            return Mismatch("different", reason="It has another MD5.")
+            return Mismatch("different", reason="The MD5 differs.")
         if self._lacks_encryption(original, head):
-            return Mismatch("different", reason="It is not encrypted.")
+            return Mismatch("different", reason="The copy is not encrypted.")
         if names := differing_headers(original, head):
-            return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
+            return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
     async def _match_versions(self, wanted: WantedFile, tries: int) -> Outcome:
@@ -397,10 +399,11 @@ class S3Sync:
         found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
         if found == "lacking" and self.task != "follow":
             return Mismatch(
-                "partial", reason="That store has no such tags, or the key may not use them."
+                "partial",
+                reason="The target does not support these tags, or the key may not use them.",
             )
         if found == "different":
-            return Mismatch("different", reason="It has other tags.", is_due=True)
+            return Mismatch("different", reason="The tags differ.", is_due=True)
         return None
 
 

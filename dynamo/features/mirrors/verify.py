@@ -15,7 +15,9 @@ from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask
 Depth = Literal["listing", "headers", "content"]
 """The things that are compared. Each includes those before it."""
 
-_UNNAMABLE = Mismatch("extra", reason="No file here can have this name. Delete it there.")
+_UNNAMABLE = Mismatch(
+    "extra", reason="This name is invalid on the source. Delete it on the target."
+)
 
 
 class Verified(NamedTuple):

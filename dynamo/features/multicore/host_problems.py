@@ -90,7 +90,9 @@ class HostProblems:
         if age >= ASK_S:
             self.check.redundancy.refresh_soon()
             Deferred.fromCoroutine(self._ask_processes()).addErrback(
-                lambda failure: log.failure("The problems of a process were not read", failure)
+                lambda failure: log.failure(
+                    "Failed to collect problems from the other processes", failure
+                )
             )
         if not self._heard:
             return self.check.problems()

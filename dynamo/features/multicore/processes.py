@@ -47,7 +47,9 @@ class OwnProcesses(HostProcesses):
 
     async def _reply(self, question: HostQuestion) -> PeerReply:
         if question.topic not in self.topics:
-            raise BadRequest("bad_topic", f"{self.me} knows nothing of {question.topic!r}.")
+            raise BadRequest(
+                "bad_topic", f"{self.me} does not support the topic {question.topic!r}."
+            )
         return HostAnswer(await self.topics[question.topic](question.argument))
 
     async def ask_others(self, topic: str, argument: str = "") -> dict[str, bytes]:

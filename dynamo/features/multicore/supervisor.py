@@ -118,7 +118,7 @@ class HostSupervisor(Service):
         told = [child.status for child in self._entries() if child.status is not None]
         whys = [status.why_not_ready for status in told]
         if not whys:
-            return Problem("starting", "bad", self._node.name, "The processes start again.", "")
+            return Problem("starting", "bad", self._node.name, "The processes are restarting.", "")
         return None if None in whys else whys[0]
 
     def _entries(self) -> list[Child]:
@@ -157,7 +157,10 @@ class HostSupervisor(Service):
         try:
             child.spawn(self._reactor, chain(*self._lanes.handles.values()))
         except OSError as error:
-            child.refusal, child.end = f"It gets no process ({error.strerror}).", "at once"
+            child.refusal, child.end = (
+                f"Spawning the process failed ({error.strerror}).",
+                "immediately",
+            )
         self._changed(child)
 
     def _changed(self, child: Child) -> None:
@@ -264,16 +267,16 @@ class HostSupervisor(Service):
             self._ends.pop(index, None)
         ends = self._ends[index] = self._ends.get(index, 0) + 1
         if child.refusal or ends >= START_TRIES:
-            why = child.refusal or f"{process} has ended {child.end}."
+            why = child.refusal or f"{process} exited {child.end}."
             if not self._has_started and self._roster.is_vital(index):
                 self._refuse(why)
                 return
             self._roster.note_refusal(index, why)
         pause_s = PAUSES_S[min(ends, len(PAUSES_S)) - 1]
         log.error(
-            "{process} {what} It starts again {when}.",
+            "{process} {what} Restarting {when}.",
             process=process,
-            what=f"cannot start: {child.refusal}" if child.refusal else f"has ended {child.end}.",
+            what=f"cannot start: {child.refusal}" if child.refusal else f"exited {child.end}.",
             when=f"in {pause_s:g} s" if pause_s else "now",
         )
         self._later(index, pause_s, partial(self._release, index))
@@ -289,9 +292,9 @@ class HostSupervisor(Service):
                 log.info(text, number=index + 1, folder=folder, what=what)
             else:
                 log.warn(
-                    "The member of process {number} is no longer in the ring. Its data is kept in "
-                    "{folder}, where `dynamo disk salvage` can read it. Delete that folder when "
-                    "you know that the cluster lacks no file.",
+                    "The member of process {number} is no longer in the ring. Its data is kept "
+                    "in {folder}, where `dynamo disk salvage` can read it. Delete that directory "
+                    "once you have verified that no files are missing.",
                     number=index + 1,
                     folder=kept,
                 )
@@ -304,7 +307,7 @@ class HostSupervisor(Service):
                 self._refuse(why)
             else:
                 self._roster.note_refusal(index, why)
-                log.error("{why} The next start of this node tries again.", why=why)
+                log.error("{why} This is retried when the node restarts.", why=why)
 
         clear = directories.delete if has_handed_over else directories.set_aside
         self._in_thread(partial(clear, folder)).addCallbacks(cleared, failed)
@@ -341,7 +344,9 @@ class HostSupervisor(Service):
 
     def _kill_all(self) -> None:
         for child in self._children.values():
-            log.error("Process {number} does not stop, so it is killed.", number=child.index + 1)
+            log.error(
+                "Process {number} did not stop in time, so it is killed.", number=child.index + 1
+            )
             child.signal(signal.SIGKILL)
         self._later("killed", KILLED_S, self._give_up)
 

@@ -28,11 +28,15 @@ _WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 def with_webhook(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb the options that describe a receiver, for `_read_webhook`."""
-    ca = "The certificate authority of the receiver, if the nodes do not trust it anyway."
+    ca = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
-        click.option("--requests-at-once", type=int, help="The most at once.  [default: 8]"),
-        click.option("--records-per-request", type=int, help="Events in one.  [default: 1]"),
-        click.option("--timeout", type=SECONDS, help="Seconds for an answer.  [default: 10]"),
+        click.option(
+            "--requests-at-once", type=int, help="Maximum concurrent requests.  [default: 8]"
+        ),
+        click.option(
+            "--records-per-request", type=int, help="Maximum events per request.  [default: 1]"
+        ),
+        click.option("--timeout", type=SECONDS, help="Response timeout in seconds.  [default: 10]"),
         click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
     ):
         verb = option(verb)
@@ -55,8 +59,12 @@ def command() -> None:
 @command.command("add")
 @click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
 @click.argument("target", metavar="URL|NAME")
-@click.option("--suffix", default="", help="Only for files whose names end so, such as .jpg.")
-@click.option("--only", type=click.Choice(list(_WORDS.values())), help="Only these events.")
+@click.option(
+    "--suffix", default="", help="Only send events for names with this suffix, such as .jpg."
+)
+@click.option(
+    "--only", type=click.Choice(list(_WORDS.values())), help="Only send this type of event."
+)
 @with_webhook
 @with_cluster
 def add(
@@ -74,11 +82,13 @@ def add(
         body = {**_read_webhook(target, **options), "only_for": source.bucket}
         name = client.ask("POST", "/v1/webhooks", body=body).json()["name"]
     elif any(value is not None for value in options.values()):
-        raise click.UsageError("These options go with a URL, or with `dynamo webhook allow`.")
+        raise click.UsageError(
+            "These options require a URL. For a named webhook, use `dynamo webhook allow`."
+        )
     rule = {"webhook": name, "prefix": source.key, "suffix": suffix, "events": only and [only]}
     answer = client.ask("POST", _path_of(source.bucket), body=rule)
-    text = f"The webhook {name} gets the changes of {source} from now on."
-    session.print_or_say(answer, f"{text} `dynamo webhook ls` shows if they arrive.")
+    text = f"The webhook {name} now receives events for {source}."
+    session.print_or_say(answer, f"{text} `dynamo webhook ls` shows the delivery status.")
 
 
 @command.command("ls")
@@ -102,7 +112,9 @@ def listed(session: Session, bucket: str) -> None:
     rows = [_describe_rule(rule) for rule in rules]
     rows += [(w["name"], w["address"], "no bucket", "") for w in known if w["name"] not in used]
     if not rows:
-        click.echo("There are no webhooks. `dynamo webhook add BUCKET URL` makes one.", err=True)
+        click.echo(
+            "There are no webhooks. Create one with `dynamo webhook add BUCKET URL`.", err=True
+        )
         return
     print_table(("NAME", "ADDRESS", "FILES", "EVENTS"), rows)
     if states:
@@ -132,9 +144,9 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
     name = name or used[0]
     states = (each for each in _read_states(client, bucket) if each["target"] == name)
     if any(each["state"] != "current" for each in states):
-        confirm(f"{name} may lack events, and would never get them. End it?", yes)
+        confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
     answer = client.ask("DELETE", f"{_path_of(bucket)}/{quoted(name)}")
-    session.print_or_say(answer, f"{name} gets no more events of {printable(bucket)}.")
+    session.print_or_say(answer, f"{name} no longer receives events for {printable(bucket)}.")
 
 
 @command.command("allow")
@@ -150,8 +162,10 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
     """
     body = _read_webhook(url, **options)
     answer = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
-    text = f"This sends the events of a bucket there:  dynamo webhook add BUCKET {name}"
-    session.print_or_say(answer, text if answer.json()["only_for"] is None else "It is changed.")
+    text = f"To send a bucket's events to it, run:  dynamo webhook add BUCKET {name}"
+    session.print_or_say(
+        answer, text if answer.json()["only_for"] is None else "The webhook was updated."
+    )
 
 
 @command.command("forget")
@@ -164,7 +178,9 @@ def forget(session: Session, name: str, yes: bool) -> None:
     if all(each["name"] != name for each in client.ask("GET", "/v1/webhooks").json()["webhooks"]):
         raise Failure(f"There is no webhook {printable(name)}.", NOT_THERE)
     if buckets := sorted({s["bucket"] for s in _read_states(client, "") if s["target"] == name}):
-        confirm(f"The events of {printable(names(buckets))} will stop. Forget the webhook?", yes)
+        confirm(
+            f"Event delivery for {printable(names(buckets))} will stop. Delete the webhook?", yes
+        )
     client.ask("DELETE", f"/v1/webhooks/{quoted(name)}")
 
 

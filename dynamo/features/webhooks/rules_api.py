@@ -103,8 +103,8 @@ class WebhookRulesApi:
         found = await self.coordinator.find_bucket(decode_bucket(bucket))
         if not self.registry.is_allowed(wanted.webhook, found):
             raise bad_webhook(
-                f"There is no webhook {wanted.webhook[:100]!r} that this bucket may use. Give a "
-                "URL with http:// or https://, or ask an operator for `dynamo webhook allow`."
+                f"There is no webhook {wanted.webhook[:100]!r} that this bucket may use. Specify "
+                "an http:// or https:// URL, or ask an operator to run `dynamo webhook allow`."
             )
         request.audit_note = AuditNote(target=f"{found.name} to {wanted.webhook}", is_change=True)
         new = EventRule(
@@ -119,7 +119,7 @@ class WebhookRulesApi:
         def edit(rules: Sequence[EventRule]) -> list[EventRule]:
             others = [each for each in rules if _route_of(each) != _route_of(new)]
             if len(others) >= RULES_MAX:
-                raise bad_webhook(f"A bucket has at most {RULES_MAX} rules for events.")
+                raise bad_webhook(f"A bucket can have at most {RULES_MAX} notification rules.")
             return [*others, new]
 
         position = (await self.feed.read(found.name, None)).next
@@ -130,7 +130,7 @@ class WebhookRulesApi:
         "Changes",
         needs="PutBucketNotification",
         path=WEBHOOK_NAME,
-        answers={204: Returned(text="The bucket has no rule for this webhook.")},
+        answers={204: Returned(text="The bucket's rules for this webhook were removed.")},
     )
     async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> Answer:
         """End the events to a webhook, also those that wait.

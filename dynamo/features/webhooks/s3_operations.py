@@ -80,10 +80,10 @@ class Notifications:
         call.access.require("configure", call.bucket)
         root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
         if len(root) > RULES_MAX:
-            raise invalid_argument(f"A bucket has at most {RULES_MAX} rules for events.")
+            raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
         rules = [_read_rule(each, store.new_id()) for each in root]
         if len({rule.id for rule in rules}) < len(rules):
-            raise invalid_argument("Two rules have the same Id. Give each its own.")
+            raise invalid_argument("Two rules have the same Id. Ids must be unique.")
         if call.known_bucket.properties.conflicts != "latest":
             _refuse_expiries(rules)
         position = ""
@@ -116,7 +116,7 @@ def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
         if rule.target not in known:
             raise invalid_argument(
                 f"This node has no webhook named {rule.target!r} that this bucket may use. An "
-                "operator makes one with `dynamo webhook allow NAME URL`."
+                "operator can create one with `dynamo webhook allow NAME URL`."
             )
 
 
@@ -134,11 +134,9 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
     form = _FORMS[entry.tag]
     arn, rule_id = (child_text(entry, form) or "").strip(), child_text(entry, "Id") or spare_id
     if not _ARN.fullmatch(arn):
-        raise invalid_argument(
-            "Events go only to webhooks. Name one as arn:dynamo:sqs::NAME:webhook."
-        )
+        raise invalid_argument("The destination must be a webhook: arn:dynamo:sqs::NAME:webhook.")
     if len(rule_id) > ID_CHARS_MAX:
-        raise invalid_argument(f"The Id of a rule has at most {ID_CHARS_MAX} characters.")
+        raise invalid_argument(f"The Id of a rule can have at most {ID_CHARS_MAX} characters.")
     events = tuple(dict.fromkeys((each.text or "").strip() for each in entry.findall("Event")))
     rule = EventRule(id=rule_id, form=form, arn=arn, events=events, **_read_filter(entry))
     offered = {f"s3:{name}" for each in EVENTS for name in (each, f"{each.partition(':')[0]}:*")}
@@ -147,7 +145,7 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
         if event not in offered and not _NEVER_SENT.fullmatch(event):
             raise invalid_argument(f"{event[:100]!r} is not an event. {advice}")
     if offered.isdisjoint(events):
-        raise invalid_argument(f"A rule names no event that this store sends. {advice}")
+        raise invalid_argument(f"A rule contains no supported event. {advice}")
     return rule
 
 
@@ -157,15 +155,13 @@ def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
     for each in entry.findall("Filter/S3Key/FilterRule"):
         name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
         if name not in ("prefix", "suffix") or name in found:
-            raise invalid_argument(
-                "A filter has at most one prefix and one suffix, and nothing else."
-            )
+            raise invalid_argument("A filter can only have one prefix and one suffix.")
         if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:
-            raise invalid_argument(f"A {name} has at most {KEY_BYTES_MAX} bytes, like a key.")
+            raise invalid_argument(f"A {name} can have at most {KEY_BYTES_MAX} bytes.")
         if "*" in value:
             raise invalid_argument(
-                f"A {name} takes no wildcard, so this rule would never fire. Leave the * out. If "
-                "the names do have a star, write it URL-encoded, as %2A."
+                f"A {name} does not support wildcards, so this rule would never match. Remove the "
+                "*, or write a literal asterisk as %2A."
             )
         found[name] = value
     return found

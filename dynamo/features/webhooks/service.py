@@ -191,11 +191,11 @@ class WebhookSender:
         status = await self._receiver.post(body)
         if 300 <= status < 400:
             raise DeliveryFailed(
-                f"The receiver redirects (status {status}), and nodes follow no redirect. Give the "
-                "webhook the final URL.",
+                f"The receiver redirects (status {status}), and redirects are not followed. "
+                "Configure the webhook with the final URL.",
                 is_down=True,
             )
         if status >= 400:
-            why = f"The receiver answers with status {status}."
+            why = f"The receiver returned status {status}."
             raise DeliveryFailed(why, is_down=status in _OF_ALL_FILES)
         self._writer.note_sent(changes)

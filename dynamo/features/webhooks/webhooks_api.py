@@ -115,7 +115,9 @@ class WebhooksApi:
         return await self._store(decode_path(name.encode()), wanted)
 
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
-    @describe("Changes", path=WEBHOOK_NAME, answers={204: Returned(text="It is forgotten.")})
+    @describe(
+        "Changes", path=WEBHOOK_NAME, answers={204: Returned(text="The webhook was deleted.")}
+    )
     async def delete_webhook(self, request: Request, name: str) -> Answer:
         """Forget a webhook. The events of buckets that still name it wait."""
         read_query(request, NO_PARAMETERS)
@@ -124,9 +126,12 @@ class WebhooksApi:
 
     def _check_name(self, name: str) -> str:
         if not NAME.fullmatch(name):
-            raise bad_webhook("A webhook's name has up to 64 letters, digits, '_', '.' and '-'.")
+            raise bad_webhook("A webhook name can have up to 64 letters, digits, '_', '.' and '-'.")
         if name in self.registry.configured:
-            raise bad_webhook(f"{name} is under events.webhooks in the settings. Change it there.")
+            raise bad_webhook(
+                f"{name} is defined under events.webhooks in the configuration file. Change it "
+                "there."
+            )
         return name
 
     async def _store(self, name: str, wanted: _NewWebhook) -> Answer:
@@ -162,9 +167,9 @@ def _make_webhook(wanted: _NewWebhook, known: Webhook | None) -> Webhook:
         raise bad_webhook(f"ca {error}.") from None
     for field in ("token", "secret"):
         if not re.fullmatch("[ -~]*", named.get(field, "")):
-            raise bad_webhook(f"The {field} has a character that a header cannot carry.")
+            raise bad_webhook(f"The {field} may contain only printable ASCII characters.")
     if known and known.token and wanted.token is UNSET and parse_url(known.url).origin != origin:
-        raise bad_webhook("A token is not sent to a new address unasked. Give the token again.")
+        raise bad_webhook("The stored token is not reused for a new address. Give the token again.")
     return msgspec.structs.replace(known or Webhook(url=wanted.url), **named)
 
 

@@ -176,10 +176,10 @@ def test_a_file_that_the_cluster_cannot_read_keeps_its_earlier_copy(old, new):
     node = old.s3.cluster.up[0]
     node.rot(node.owned("large", BUCKET).versions[0].chunks[0])
     said = old.run("make dir", 1).stderr
-    assert "box/large: No node" in said
+    assert "box/large: Some of the file's content is not on any" in said
     assert "not complete: 1 file" in said
     assert "not complete" in old.run("ls dir").stdout
-    assert "box/large is older in the backup" in old.run("check dir", 1).stderr
+    assert "box/large is outdated or missing in the backup" in old.run("check dir", 1).stderr
     assert new.counts("restore dir", 1) == {"restored": 2, "gaps": 1}
     assert new.s3.contents() == {"large": LARGE, "other": b"x"}
     old.s3.put("large", b"mended")
@@ -264,7 +264,7 @@ def test_each_damaged_piece_is_found_and_the_next_run_mends_it(old, harm):
         if harm == "delete":
             file.unlink()
         if harm == "flip":  # The others need no check to be mended.
-            assert "cannot be restored whole" in old.run("check dir", 1).stderr
+            assert "cannot be fully restored" in old.run("check dir", 1).stderr
         old.run("make dir")
         (first, _) = sorted(Path("dir/states").iterdir())
         first.unlink()
@@ -292,7 +292,7 @@ def test_one_copy_of_the_header_is_enough_and_none_is_replaced(old):
     assert "Install a later release" in old.run("make dir", 1).stderr
     for name in ("backup.json", "backup.json.copy"):
         Path("dir", name).unlink()
-    assert "Nothing in the backup opens" in old.run("make dir", 1).stderr
+    assert "cannot be decrypted without" in old.run("make dir", 1).stderr
 
 
 def test_a_full_disk_ends_the_run_and_harms_no_state(old, monkeypatch):

@@ -90,7 +90,7 @@ def test_another_bucket_of_the_name_stays_unless_it_is_empty(old, new):
     new.run(f"restore dir {BUCKET}/nothing --as beside", 3)
     assert new.s3.contents() == {"theirs": b"x"}
     new.s3.ask("DELETE", f"/{BUCKET}/theirs")
-    assert "replace empty ones" in new.run("restore dir", 2).stderr
+    assert "empty buckets and their permissions" in new.run("restore dir", 2).stderr
     new.run("restore dir --yes")
     assert new.s3.contents() == old.s3.contents()
 
@@ -107,7 +107,7 @@ def test_rules_wait_for_the_files_and_a_half_restored_bucket_is_no_backup(old, n
     new.before = interrupt
     new.run("restore dir", 1)
     assert new.s3.ask("GET", f"/{BUCKET}?lifecycle").status == 404
-    assert "Its restore has not ended" in new.run("make other", 1).stderr
+    assert "restore is unfinished" in new.run("make other", 1).stderr
     new.before = lambda route, body: None
     new.run("restore dir")
     assert new.s3.ask("GET", f"/{BUCKET}?lifecycle").status == 200

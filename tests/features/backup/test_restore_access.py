@@ -120,7 +120,7 @@ def test_a_copy_keeps_the_grants_and_the_denials_of_the_original(site):
         assert not site.can_read("copy/plain", "job")
         assert site.can_read("copy/plain", "app")
     site.set_policy("/copy?policy")
-    assert "allows more than shop did" in site.run("restore dir shop --as copy", 1).stderr
+    assert "more access than shop did" in site.run("restore dir shop --as copy", 1).stderr
 
 
 def test_a_file_that_was_made_private_stays_private(site):

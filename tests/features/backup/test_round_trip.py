@@ -153,7 +153,7 @@ def test_webhooks_and_mirrors_begin_when_the_files_are_back(is_passive):
 
     new = Operator(Site(far, 2))
     said = new.run("restore dir --passive" if is_passive else "restore dir").stderr
-    assert f"webhooks and mirrors {'are left out' if is_passive else 'work from now on'}" in said
+    assert f"webhooks and mirrors {'are left out' if is_passive else 'are now active'}" in said
     new.s3.put("later")
     new.s3.cluster.pass_time(10)
     told = [record["s3"]["object"]["key"] for each in receiver.posted for record in each.records]

@@ -24,16 +24,16 @@ def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() ->
         "warn",
         "thumbnails",
     )
-    assert problem.says == "The webhook thumbnails does not answer, or refuses what is sent."
+    assert problem.says == "The webhook thumbnails is unreachable or rejects requests."
     assert problem.means.startswith(
-        "Nothing listens at thumbs.example:9000. More than 1,005 changes of photos and scans wait, "
-        "the oldest for 3 min."
+        "Nothing listens at thumbs.example:9000. More than 1,005 changes of photos and scans are "
+        "pending, the oldest for 3 min."
     )
 
 
 def test_a_mirror_that_was_added_by_its_url_is_called_by_its_host() -> None:
     (problem,) = found(replace(REFUSING, target="b.example-9001-aa77bc", title="b.example:9001"))
-    assert problem.says == "The mirror b.example:9001 refuses some files."
+    assert problem.says == "The mirror b.example:9001 rejects some files."
 
 
 @pytest.mark.parametrize(

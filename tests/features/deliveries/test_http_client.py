@@ -71,10 +71,10 @@ def test_a_connection_that_the_target_has_just_closed_costs_no_failure(scene: Sc
 @pytest.mark.parametrize(
     ("first", "again", "every_s", "why"),
     [
-        (b"", b"", 1, "No answer came within 10 seconds"),
-        (OK + b"X: ", b"x", 1, "No answer came within 10 seconds"),
-        (b"", b"HTTP/1.1 102 Processing\r\n\r\n", 1, "No answer came within 10 seconds"),
-        (OK, b"X: y\r\n" * 5000, 0.01, "do not end"),
+        (b"", b"", 1, "No response within 10 seconds"),
+        (OK + b"X: ", b"x", 1, "No response within 10 seconds"),
+        (b"", b"HTTP/1.1 102 Processing\r\n\r\n", 1, "No response within 10 seconds"),
+        (OK, b"X: y\r\n" * 5000, 0.01, "headers are too large"),
         (b"SSH-2.0\r\n", b"", 1, "not HTTP"),
     ],
     ids=["stalls", "drips", "puts off", "endless headers", "no HTTP"],
@@ -111,7 +111,7 @@ def test_a_long_body_is_read_only_as_fast_as_the_target_takes_it(scene: Scene) -
     scene.ask(b"PUT", pieces(3), length=3 * len(piece))
     assert scene.receiver.posted[0].body == 3 * piece
     scene.receiver.posted[0].transport.pauseProducing()
-    with pytest.raises(DeliveryFailed, match="No answer"):
+    with pytest.raises(DeliveryFailed, match="No response"):
         scene.ask(b"PUT", pieces(1000), length=1000 * len(piece))
     assert len(taken) < 30
 
@@ -212,7 +212,7 @@ def test_a_name_server_that_hangs_is_asked_once(scene: Scene, monkeypatch) -> No
     monkeypatch.setattr(MachineNames, "resolveHostName", lambda *a: asked.append(a))
     scene.client = scene.http.make_client(f"http://receiver:{PORT}/")
     for _ in range(3):
-        with pytest.raises(DeliveryFailed, match="cannot be found"):
+        with pytest.raises(DeliveryFailed, match="cannot be resolved"):
             scene.ask()
     ((_, look_up, _),) = asked
     look_up.addressResolved(IPv4Address("TCP", IP, 0))

@@ -70,11 +70,11 @@ def test_a_proxy_cannot_lead_to_another_host(size: int) -> None:
 @pytest.mark.parametrize(
     ("scheme", "refusal", "why"),
     [
-        ("http", b"HTTP/1.1 407 X\r\nContent-Length: 0\r\n\r\n", "refuses the user"),
-        ("https", b"HTTP/1.1 407 X\r\n\r\n", "refuses the user"),
-        ("https", b"HTTP/1.1 403 X\r\n\r\n", "has answered 403 when asked for far.example"),
-        ("https", b"", "has not answered"),
-        ("https", b"x" * 70_000, "has not answered"),
+        ("http", b"HTTP/1.1 407 X\r\nContent-Length: 0\r\n\r\n", "rejected the credentials"),
+        ("https", b"HTTP/1.1 407 X\r\n\r\n", "rejected the credentials"),
+        ("https", b"HTTP/1.1 403 X\r\n\r\n", "returned 403 when asked for far.example"),
+        ("https", b"", "did not respond"),
+        ("https", b"x" * 70_000, "did not respond"),
     ],
     ids=["407", "407 for a tunnel", "403", "silent", "endless"],
 )
@@ -89,7 +89,10 @@ def test_a_proxy_that_refuses_is_named_without_its_password(scheme, refusal, why
 
 @pytest.mark.parametrize(
     ("proxy", "why"),
-    [("proxy:1", "http_proxy cannot be used. Nothing"), ("socks5://a:b@proxy", "is not like")],
+    [
+        ("proxy:1", "http_proxy cannot be used. Connection refused"),
+        ("socks5://a:b@proxy", "must have the form"),
+    ],
 )
 def test_a_wrong_proxy_is_not_passed_by(proxy: str, why: str) -> None:
     scene = Scene("http", proxy)

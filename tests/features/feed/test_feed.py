@@ -295,7 +295,7 @@ def test_owners_that_have_lost_their_disks_bring_no_old_state_back():
     reader.news()
     for node in emptied:
         cluster.wait(node.records.merge(bucket_id(cluster), b"k", old))
-    with pytest.raises(NotReady, match="cannot go on"):
+    with pytest.raises(NotReady, match="temporarily unavailable"):
         reader.page()
 
 
@@ -306,7 +306,7 @@ def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
     cluster.put(first, "k")
     for name in others:
         cluster.cut(name)
-    with pytest.raises(NotReady, match="needs most owners of a changed file"):
+    with pytest.raises(NotReady, match="needs a majority of a changed file's owners"):
         reader.page()
     free = next(k for k in map(str, range(99)) if first not in cluster.ranking(k)[:3]
                 and len(set(others) & set(cluster.ranking(k)[:3])) == 1)  # fmt: skip
@@ -332,7 +332,7 @@ def test_a_file_that_waits_does_not_hold_up_the_later_changes_of_its_log(limit):
     for end in (30, 60):
         for key in keys[end - 30 : end]:
             cluster.put("n1", key)
-        with pytest.raises(NotReady, match="needs most owners"):
+        with pytest.raises(NotReady, match="needs a majority"):
             read_on()
         assert reader.files.keys() == set(keys[:end]) - stuck
     assert stuck
@@ -348,7 +348,7 @@ def test_a_reader_is_told_which_owner_is_down_and_which_refills():
     cluster.wipe("n2")
     cluster.put("n1", "k")
     cluster.cut("n3")
-    with pytest.raises(NotReady, match="n2 still fetches its data and n3 did not answer"):
+    with pytest.raises(NotReady, match="n2 is catching up and n3 did not respond"):
         reader.news()
 
 
@@ -356,7 +356,7 @@ def test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     cluster.cut("n1")
-    with pytest.raises(NotReady, match="n2, n3 did not answer"):
+    with pytest.raises(NotReady, match="n2, n3 did not respond"):
         reader.page()
 
 

@@ -66,9 +66,9 @@ def test_what_an_old_member_would_drop_waits_for_its_upgrade_and_then_keeps_it_o
     cluster = TestCluster(3)
     n1, public = cluster.nodes["n1"], BucketProperties(public="read")
     with_old(cluster, "n3")
-    with pytest.raises(NotReady, match="The release on n3 does not know this kind of file"):
+    with pytest.raises(NotReady, match="The release on n3 does not support this kind of file"):
         cluster.put("n1", "k", upload={"notes": {"tags": "a=b"}})
-    with pytest.raises(NotReady, match="does not know this setting of a bucket"):
+    with pytest.raises(NotReady, match="does not support this setting of a bucket"):
         cluster.run(n1.coordinator.put_bucket("b", public))
     assert (n1.buckets.get("b").properties.public, n1.view.protocol.raised) == (None, 0)
 

@@ -54,7 +54,7 @@ def test_a_name_that_the_store_would_change_harms_no_other_copy(sites, habit, od
     here.put(odd, b"odd")
     assert refused(here) == (
         [odd],
-        "The other store would call the file 'a/b', which may be another file.",
+        "The target would store the file as 'a/b', which could overwrite another file.",
     )
     here.ask("DELETE", f"/box/{quote(odd)}")
     settle(here)
@@ -77,7 +77,7 @@ def test_a_name_that_the_store_refuses_is_forgotten_with_its_file(sites, habit, 
 
     here.put(odd)
     here.mirror_to(there)
-    assert "does not take" in refused(here)[1]
+    assert "rejects this name" in refused(here)[1]
     here.ask("DELETE", f"/box/{odd}")
     settle(here)
 

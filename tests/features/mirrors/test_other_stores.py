@@ -266,7 +266,7 @@ def test_a_listing_that_leads_nowhere_is_not_taken_for_complete():
     text = b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"
     scene.store.get_bucket = lambda call: (200, {}, text)
     path = f"/v1/buckets/box/mirrors/{scene.mirror['id']}/verify"
-    assert "does not end" in str(scene.here.call("POST", path, {}, 409))
+    assert "does not terminate" in str(scene.here.call("POST", path, {}, 409))
 
 
 def test_a_key_with_rights_for_one_prefix_is_enough():
@@ -288,7 +288,7 @@ def test_a_copy_that_the_key_may_not_read_is_not_taken_for_missing():
     scene.copy()
     scene.refuse("HEAD", 403, "AccessDenied")
     scene.here.put("a", b"2")
-    assert "needs the right s3:GetObject" in scene.state()["last_error"]
+    assert "needs the permission s3:GetObject" in scene.state()["last_error"]
     assert scene.store.bodies() == {"a": b"1"}
 
 
@@ -372,7 +372,7 @@ def test_two_names_that_r2_takes_for_one_do_not_destroy_each_other():
     scene.here.put(composed, b"first")
     scene.copy()
     scene.here.put(apart, b"second")
-    assert "accents" in scene.state()["last_error"]
+    assert "Unicode normalization" in scene.state()["last_error"]
     scene.here.ask("DELETE", f"/box/{quote(apart)}")
     settle(scene.here)
     assert scene.store.bodies() == {composed: b"first"}
@@ -416,7 +416,7 @@ def test_a_header_that_b2_refuses_is_left_out():
 
 
 @pytest.mark.parametrize(
-    ("kind", "limits"), [(Aws, []), (B2, ["tags"]), (R2, ["versions", "tags"])]
+    ("kind", "limits"), [(Aws, []), (B2, ["Tags"]), (R2, ["versions", "Tags"])]
 )
 def test_a_mirror_says_what_its_copies_lack(kind, limits):
     scene = Scene(kind)

@@ -84,9 +84,9 @@ def configured() -> Store:
     ("name", "wanted", "says"),
     [
         ("fixed", {}, "Change it there"),
-        ("a%20b", {}, "name has up to 64"),
+        ("a%20b", {}, "name can have up to 64"),
         ("new", {"url": f"ftp://{IP}/"}, "The URL"),
-        ("new", {"token": "two\r\nlines"}, "a header cannot carry"),
+        ("new", {"token": "two\r\nlines"}, "only printable ASCII"),
         ("new", {"ca": "no certificate"}, "ca "),
         ("new", {"only_for": "nix"}, "no bucket"),
         ("new", {"timeout": 0}, "timeout"),

@@ -141,7 +141,7 @@ def test_a_filter_is_read_as_aws_and_as_minio_read_it(prefix: str, key: str) -> 
 def test_a_wildcard_is_refused_and_unknown_events_beside_known_ones_are_not() -> None:
     store = Hooked()
     refused = store.ask("PUT", PATH, notification(rule(more=filters(suffix="*.jpg"))))
-    assert (refused.status, b"never fire" in refused.body) == (400, True)
+    assert (refused.status, b"never match" in refused.body) == (400, True)
     for event in ("ObjectRetention:Put", "ObjectAnnotation:*", "MultipartUpload:*"):
         assert store.ask("PUT", PATH, notification(rule(events=[f"s3:{event}"]))).status == 400
         store.notify(rule(events=[f"s3:{PUT}", f"s3:{event}"]))

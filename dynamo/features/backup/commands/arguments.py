@@ -42,7 +42,7 @@ def _read_passphrase(is_new: bool) -> str:
     if passphrase := os.environ.get(PASSPHRASE_VARIABLE, "").rstrip("\r\n"):
         return passphrase
     if not sys.stdin.isatty():
-        raise Failure(f"A backup needs a passphrase. Put it into {PASSPHRASE_VARIABLE}.", WRONG_USE)
+        raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", WRONG_USE)
     question = "Passphrase for the new backup" if is_new else "Passphrase"
     return str(click.prompt(question, hide_input=True, confirmation_prompt=is_new, err=True))
 

@@ -126,13 +126,13 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     damage = f" Damaged: {names(files)}. Do not trust this disk." * bool(files)
     if progress.counts["newest"]:
         raise Failure(
-            "The newest snapshot cannot be restored whole. If the cluster still has the files, "
+            "The newest snapshot cannot be fully restored. If the cluster still has the files, "
             f"`dynamo backup make` reads them again.{damage}"
         )
     if damage:
         raise Failure(f"The newest snapshot is intact.{damage}")
     say(
-        f"The backup is sound: {spoken_count(len(times), 'snapshot')} in "
+        f"The backup is intact: {spoken_count(len(times), 'snapshot')} in "
         f"{spoken_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
     )
 

@@ -54,7 +54,7 @@ _NODE_FILES = ("chunks/label", "disks.json", "disk.json")
 )
 @click.option("--compare", is_flag=True, help="Compare all files, not only the changed ones.")
 @click.option("--new-cluster", is_flag=True, help="This cluster replaces the one saved in DIR.")
-@click.option("--yes", "-y", is_flag=True, help="Prune even if that deletes unusually much.")
+@click.option("--yes", "-y", is_flag=True, help="Prune even an unusually large amount of data.")
 @with_cluster
 def make(
     session: Session, path: Path, keep: int | None, compare: bool, new_cluster: bool, yes: bool

@@ -46,7 +46,9 @@ _RESULTS = (
 @with_folder
 @click.argument("only", required=False, metavar="[BUCKET[/PREFIX]]")
 @click.option("--as-of", metavar="TIME", help="Use the last snapshot up to this time.")
-@click.option("--as", "new_name", metavar="NAME", default="", help="Give the bucket another name.")
+@click.option(
+    "--as", "new_name", metavar="NAME", default="", help="Restore the bucket under this name."
+)
 @click.option("--overwrite", "overwrites", is_flag=True, help="Replace files that differ.")
 @click.option(
     "--passive",
@@ -69,7 +71,7 @@ def restore(
     bucket, prefix = ("", "") if only is None else read_path(only)
     options = RestoreOptions(bucket=bucket, prefix=prefix, **chosen)
     if options.new_name and not bucket:
-        raise Failure("--as is for one bucket. Name it after DIR.", WRONG_USE)
+        raise Failure("--as requires a bucket name after DIR.", WRONG_USE)
     with open_to_read(path, ask_passphrase) as folder, closing(ClusterLink(session)) as link:
         now = session.timing.wall()
         snapshots = Snapshots(folder, _choose_state(folder, as_of, options, now), now)
@@ -102,9 +104,9 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
         )
     if (newer_ms := access.find_newer_copy()) is not None:
         ask(
-            "This folder is outdated: an earlier restore used one with a snapshot from "
-            f"{snapshots.name(newer_ms)}. Keys and buckets that only this restore creates may get "
-            "secrets and permissions that were revoked. Prefer the newer folder."
+            "This backup is outdated: an earlier restore used a copy with a snapshot from "
+            f"{snapshots.name(newer_ms)}. Keys and buckets created by this restore may get "
+            "revoked secrets and permissions. Use the newer copy if possible."
         )
     if access.is_exposing:
         confirm_or_warn(
@@ -114,8 +116,8 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
         )
     if run.list_new_buckets() and (others := access.list_other_keys()):
         warn(
-            "These keys are not from the snapshot, and their policies or their rights in all "
-            f"buckets also apply to the restored ones: {names(others, len(others))}."
+            "These keys are not from the snapshot, but their policies or cluster-wide "
+            f"permissions also apply to the restored buckets: {names(others, len(others))}."
         )
     if heirs := run.list_heirs():
         ask(
@@ -123,7 +125,7 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
             "They get the access that ownership, bucket policies and ACLs give to these ids."
         )
     if replaced:
-        ask(f"The saved buckets replace empty ones and their rights: {names(replaced)}.")
+        ask(f"These empty buckets and their permissions will be replaced: {names(replaced)}.")
     is_overwriting = run.options.overwrites and not run.options.is_dry_run
     if is_overwriting and (differing := run.count_overwritten()):
         ask(f"This permanently replaces {spoken_count(differing, 'file')}, even if newer.")
@@ -170,7 +172,7 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
     left = [
         f"{amount} {reason}"
         for kind, noun, reason in (
-            ("failed", "file", "could not be stored. Look at `dynamo status`, and try again."),
+            ("failed", "file", "could not be stored. Check `dynamo status`, and try again."),
             ("buckets", "bucket", "could not be restored."),
             ("differs", "file", "differed in the cluster. --overwrite replaces such files."),
             ("locked", "file", "could not be replaced because of a lock."),

@@ -174,7 +174,7 @@ class BucketSaver:
         try:
             for version in record.versions:
                 if version.size not in (len(version.body), sum(c.size for c in version.chunks)):
-                    raise Failure("The node has not sent all of its content.")
+                    raise Failure("The node sent incomplete content.")
                 if version.chunks:
                     self._save_chunks(record, version)
         except Failure as failure:
@@ -210,7 +210,7 @@ class BucketSaver:
         def take(chunk: StoredPiece, data: bytes) -> None:
             nonlocal taken, at
             if self.folder.put(data) != chunk:
-                raise Failure("Its content has arrived damaged.")
+                raise Failure("The downloaded content failed its checksum.")
             taken, at = taken + 1, at + chunk.size
             self.progress.advance(chunk.size)
 
@@ -219,7 +219,7 @@ class BucketSaver:
             wanted = ContentWanted(*names, version.stamp, version.etag, at, stop)
             self.link.read_content(wanted, row[taken:], take)
             if at == before:
-                raise Failure("The node has broken off its answer.")
+                raise Failure("The node's response was truncated.")
 
 
 def _reuse(listed: SavedRecord, earlier: Records) -> SavedRecord | None:

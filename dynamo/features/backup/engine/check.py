@@ -93,7 +93,7 @@ def _check_page(
 
 def describe_gap(name: str, problem: str) -> str:
     """Return the sentence for a file or a bucket that a run could not read."""
-    return f"{name} is older in the backup than it should be, or missing. {problem}"
+    return f"{name} is outdated or missing in the backup. {problem}"
 
 
 def describe_lost_index(bucket: str, file: str) -> str:

@@ -65,7 +65,7 @@ class ClusterLink:
         with self._client() as client:
             answer = client.ask("GET", _PATH + "catalog", accept=(404,))
         if answer.status == 404:
-            raise Failure("This node makes no backups. That needs release 0.4 or later.")
+            raise Failure("Backups require release 0.4 or later on the node.")
         return msgspec.msgpack.decode(answer.body, type=Catalog)
 
     def record_backup(self, backup: LastBackup) -> None:
@@ -73,7 +73,7 @@ class ClusterLink:
         with self._client() as client:
             body = msgspec.to_builtins(backup)
             if client.ask("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
-                raise Failure("That needs release 0.5 or later on the node.")
+                raise Failure("Recording backups requires release 0.5 or later on the node.")
 
     def ask(
         self,

@@ -84,10 +84,10 @@ class BackupRun:
             if set(base.catalog.births).isdisjoint(catalog.births):
                 if not is_new_cluster:
                     raise Failure(
-                        f"{self.folder.path} has the backup of another cluster, which was named "
-                        f"{base.catalog.cluster}. Nothing was changed. Give this cluster a folder "
-                        "of its own. If it was restored from there and has taken the other's "
-                        "place, add --new-cluster."
+                        f"{self.folder.path} contains the backup of another cluster, named "
+                        f"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
+                        "If this cluster was restored from this backup and replaces the old one, "
+                        "add --new-cluster."
                     )
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
         time_ms = max([now_ms, *(each + 1 for each in self.folder.list_states())])
@@ -115,7 +115,9 @@ class BackupRun:
         )
         try:
             if bucket.document(RESTORING):
-                raise Failure("Its restore has not ended. Run `dynamo backup restore` again.")
+                raise Failure(
+                    "The bucket's restore is unfinished. Run `dynamo backup restore` again."
+                )
             position, changed = self._read_feed(bucket, base)
             self._saver = BucketSaver(
                 self.link, self.folder, self.progress, bucket, indexes, changed

@@ -47,7 +47,7 @@ class BackupProgress:
             if line and self.counts[f"{kind} lines"] <= NAMED_MAX:
                 say(line)
             elif line and self.counts[f"{kind} lines"] == NAMED_MAX + 1:
-                say("Further ones like these are only counted.")
+                say("Further messages of this kind are suppressed.")
 
 
 class Warnings:

@@ -82,8 +82,9 @@ class Pruner:
         times = self.folder.list_states()
         if missing := self.folder.list_missing(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing(self.folder, missing)} Put the files back, "
-                f"or give them up with `dynamo backup prune {shlex.quote(str(self.folder.path))}`."
+                f"Nothing was pruned. {describe_missing(self.folder, missing)} Recover the files, "
+                "or discard these snapshots with `dynamo backup prune "
+                f"{shlex.quote(str(self.folder.path))}`."
             )
         return times
 

@@ -295,10 +295,15 @@ def _require_new_place(path: Path) -> None:
     """Raise `Failure` unless a new backup may begin in a folder."""
     whole = path.resolve()
     if not whole.parent.is_dir():
-        raise Failure(f"There is no folder {path.parent}. Is its disk mounted?", NOT_THERE)
+        raise Failure(
+            f"The directory {path.parent} does not exist. Is its disk mounted?", NOT_THERE
+        )
     for point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
         if whole.is_relative_to(point) and not os.path.ismount(point):
-            text = f"The disk for {point} is not mounted. Mount it, so that no other one fills up."
+            text = (
+                f"The disk for {point} is not mounted. Mount it, or the backup would fill another "
+                "disk."
+            )
             raise Failure(text, NOT_THERE)
     if others := set(_list(path)) - _OF_EMPTY:
         if PIECES in others:
@@ -370,9 +375,9 @@ def _unlock(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
 
 def _without_header(path: Path) -> Failure:
     return Failure(
-        f"{path / HEADERS[0]} and its copy are missing, damaged or not readable for this user. "
-        "Nothing in the backup opens without one of them. The file from any copy of the folder "
-        "will do."
+        f"{path / HEADERS[0]} and its copy are missing, damaged or not readable by this user. The "
+        "backup cannot be decrypted without one of them. Recover the file from any copy of the "
+        "backup."
     )
 
 

@@ -220,9 +220,7 @@ class RestoreRun:
         self.link.ask("finish", replace(request, documents={}) if is_passive else request)
         if active:
             what = names([_ACTS[name] for name in active])
-            say(
-                f"{wanted.name}: Its {what} {'are left out' if is_passive else 'work from now on'}."
-            )
+            say(f"{wanted.name}: Its {what} {'are left out' if is_passive else 'are now active'}.")
 
 
 def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
@@ -231,4 +229,4 @@ def _require_fit(wanted: SavedBucket, there: SavedBucket) -> None:
     if there.created_ms != wanted.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
     if lacking := restoring.lacking_settings(wanted, there):
-        raise Failure(f"The saved files need {names(lacking)}, which it lacks. {advice}")
+        raise Failure(f"The saved files need {names(lacking)}, which the bucket lacks. {advice}")

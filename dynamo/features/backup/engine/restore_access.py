@@ -198,7 +198,9 @@ class AccessRestore:
                     self._cluster.entries[entry.bucket_id][entry.name] = stored
                     continue
                 is_done, right = False, right_of(entry.name)
-                what = f"A right of the key {right.key_id}" if right else _name_entry(entry.name)
+                what = (
+                    f"A permission of the key {right.key_id}" if right else _name_entry(entry.name)
+                )
                 why = "It changed during the restore. Run the command again."
                 if self._cluster.catalog.permissions is None:
                     why = (
@@ -348,14 +350,14 @@ class AccessRestore:
         )
         if is_copy and settings.intersect_settings(name, present, wanted) != present:
             raise Failure(
-                f"It allows more than {saved.name} did, so nothing was restored into it. Choose "
-                "another name with --as."
+                f"The bucket grants more access than {saved.name} did, so nothing was restored "
+                "into it. Choose another name with --as."
             )
         self._apply_grants(plans, name)
         if held is None:
             self._check_owner(target)
             if is_copy:
-                say(f"{name} gets the rights, policy, ACLs and public access of {saved.name}.")
+                say(f"{name} gets the permissions, policy, ACLs and public access of {saved.name}.")
 
     def _check_owner(self, bucket: SavedBucket) -> None:
         owner = bucket.properties.get("owner", "")

@@ -118,7 +118,7 @@ class Snapshots:
                 continue
             found = {self.folder.has(p.piece) for _, p in self._list_pages(indexes, first, last)}
             if found == {True}:
-                return f"Another snapshot has such a list: use --as-of '{self.name(time_ms)}'."
+                return f"Another snapshot lists these files: use --as-of '{self.name(time_ms)}'."
         return "No other snapshot lists them."
 
     def _list_files(self, indexes: Indexes, prefix: str) -> Iterator[str]:

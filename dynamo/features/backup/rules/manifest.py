@@ -192,7 +192,7 @@ def describe_version(version: Version) -> SavedVersion:
 def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
     """Return a draft that has a content, with all else of a saved version."""
     if not LOCAL_FIELDS.isdisjoint(saved.more):
-        raise BadRequest("bad_body", "A version has fields that no backup saves.")
+        raise BadRequest("bad_body", "A restored version must not contain cluster-specific fields.")
     return replace(
         with_fields(draft, saved.more),
         stamp=stamp,
@@ -232,7 +232,7 @@ def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
     except (KeyError, msgspec.ValidationError) as error:
         raise BadRequest(
             "backup_too_new",
-            f"The backup has something that this release does not know ({error}). Upgrade the "
+            f"The backup contains data that this release does not support ({error}). Upgrade the "
             "nodes.",
         ) from None
 

@@ -82,7 +82,8 @@ def explain_unusual_loss(expired: Sequence[SnapshotUsage], kept: Sequence[Snapsh
         has_shrunk = old.files > 2 * files or old.size > 2 * size
         if has_shrunk or old.last_copy_size > max(old.size / 2, TURNOVER_FACTOR * turnover):
             return (
-                f"One has {spoken_count(old.files, 'file')} ({spoken_size(old.size)}), and most of "
-                "that has since been deleted or replaced in the cluster. This may be the last copy."
+                f"One snapshot has {spoken_count(old.files, 'file')} ({spoken_size(old.size)}), "
+                "most of which has since been deleted or replaced in the cluster. This may be "
+                "the last copy."
             )
     return ""

@@ -78,7 +78,7 @@ class HttpClients:
         """End all requests, and close all connections."""
         for pool in list(self._pools):
             for exchange in list(pool.running):
-                exchange.fail(DeliveryFailed("This node stops.", is_down=True))
+                exchange.fail(DeliveryFailed("This node is shutting down.", is_down=True))
             pool.closeCachedConnections()
 
 
@@ -193,7 +193,7 @@ def _make_headers(connector: TargetConnector, given: Mapping[bytes, bytes]) -> H
         return Headers({name: [value] for name, value in fields.items()})
     except InvalidHeaderName as error:
         name = error.args[0].decode(errors="replace")
-        raise DeliveryFailed(f"HTTP cannot carry a header with the name {name!r}.") from None
+        raise DeliveryFailed(f"{name!r} is not a valid HTTP header name.") from None
 
 
 @implementer(IAgent)

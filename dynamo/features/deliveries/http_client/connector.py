@@ -93,12 +93,12 @@ def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFai
     """Return the error for a proxy that has answered with a status, or with 0 not at all."""
     why = f"The proxy {proxy.url.authority} "
     if status == 407:
-        why += "refuses the user or the password" if proxy.authorization else "wants a password"
+        why += "rejected the credentials" if proxy.authorization else "requires a password"
         why += f". Set {proxy.variable} of the node to {proxy.url.scheme}://USER:PASSWORD@"
         why += f"{proxy.url.authority}, and restart the node."
     else:
-        why += f"has answered {status}" if status else "has not answered"
-        why += f" when asked for {target.authority}. If that host needs no proxy, put it into "
+        why += f"returned {status}" if status else "did not respond"
+        why += f" when asked for {target.authority}. If that host needs no proxy, add it to "
         why += "no_proxy of the node."
     return DeliveryFailed(why, is_down=True)
 

@@ -150,13 +150,13 @@ class LimitedRequest(Protocol):
             timer.reset(min(left_s + took_s, self.limits.answer_s))
 
     def _end_late(self, seconds: float) -> None:
-        self._cut(NoAnswer(f"No answer came within {seconds:g} seconds."))
+        self._cut(NoAnswer(f"No response within {seconds:g} seconds."))
 
     def count_head(self, size: int) -> None:
         """End the request if bytes come and come, but no answer."""
         self._head_bytes += size
         if not self._status and self._head_bytes > HEAD_BYTES_MAX:
-            self.fail(DeliveryFailed("The headers of the answer do not end.", is_down=True))
+            self.fail(DeliveryFailed("The response headers are too large.", is_down=True))
 
     def note_head(self, response: IResponse) -> None:
         """Keep the status and the headers as the target has sent them."""
@@ -185,9 +185,9 @@ class LimitedRequest(Protocol):
 
     def _explain(self, failure: Failure) -> None:
         if failure.check(ResponseFailed):
-            self.fail(DeliveryFailed("The answer is not HTTP.", is_down=True))
+            self.fail(DeliveryFailed("The response is not HTTP.", is_down=True))
         elif failure.check(RequestGenerationFailed):
-            self.fail(DeliveryFailed("The file has another length than was announced."))
+            self.fail(DeliveryFailed("The request body does not match its Content-Length."))
         else:
             self.fail(failure)
 
@@ -281,5 +281,7 @@ def explain_loss(reason: Failure) -> DeliveryFailed:
     if isinstance(reason.value, Untrusted):
         return DeliveryFailed(reason.value.why, is_down=True)
     if reason.check(SSL.Error):
-        return DeliveryFailed("TLS has failed. Check whether the port speaks https.", is_down=True)
-    return ClosedEarly("The connection was closed without an answer.")
+        return DeliveryFailed(
+            "The TLS handshake failed. Check that the port serves https.", is_down=True
+        )
+    return ClosedEarly("The connection was closed without a response.")

@@ -48,7 +48,7 @@ class TcpConnector:
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
         """Return the protocol of a connection to the first address of a URL that takes one."""
         listeners = await self._find_listeners(url.port)
-        why = f"The name {url.host} cannot be found."
+        why = f"The hostname {url.host} cannot be resolved."
         for address in await self._resolve(url.host):
             if address in listeners or address.is_unspecified:
                 raise _own_port(url)
@@ -57,7 +57,7 @@ class TcpConnector:
             try:
                 protocol = await endpoint.connect(factory)
             except ConnectionRefusedError:
-                why = f"Nothing listens at {url.authority}."
+                why = f"Connection refused by {url.authority}."
                 continue
             except ConnectError:
                 why = f"{url.authority} cannot be reached."
@@ -133,7 +133,6 @@ class _LookUp:
 
 def _own_port(url: TargetUrl) -> DeliveryFailed:
     return DeliveryFailed(
-        f"{url.authority} is a port of this cluster, and nodes never send changes there. Give the "
-        "target another URL.",
+        f"{url.authority} is a port of this cluster, which cannot be a target. Use another URL.",
         is_down=True,
     )

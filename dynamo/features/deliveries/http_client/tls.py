@@ -17,14 +17,14 @@ from dynamo.features.deliveries.rules.addresses import read_ip
 from dynamo.http.certificates import read_authorities
 
 _UNSIGNED = (
-    "No trusted authority has signed it. If the authority is your own, give the target its file as "
-    "`ca`. Otherwise let the target send the whole chain."
+    "No trusted authority has signed it. For a private CA, set `ca` to its certificate. "
+    "Otherwise configure the target to send the full chain."
 )
 _CAUSES = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21), _UNSIGNED),
-    9: "It has not begun, or its authority has not. Check the clock of this node.",
-    10: "It has ended, or its authority has. Renew it, or check the clock of this node.",
-    26: "It is not for servers. Get one that allows serverAuth.",
+    9: "The certificate or its CA is not yet valid. Check the clock of this node.",
+    10: "The certificate or its CA has expired. Renew it, or check the clock of this node.",
+    26: "It is not a server certificate. Use one that allows serverAuth.",
     **dict.fromkeys((66, 67, 68), "Its key or its signature is too weak. Get a new one."),
 }
 """The meanings of OpenSSL's codes for a refused certificate."""
@@ -64,9 +64,11 @@ class TlsCreator:
     def _is_accepted(self, _: Any, shown: crypto.X509, error: int, depth: int, is_ok: int) -> bool:
         """Return True, or raise `Untrusted`. pyOpenSSL lets the handshake fail with that error."""
         if not is_ok:
-            raise Untrusted(_CAUSES.get(error, f"OpenSSL refuses it with the code {error}."))
+            raise Untrusted(_CAUSES.get(error, f"OpenSSL verification error {error}."))
         if depth == 0 and not self._is_named_in(shown):
-            raise Untrusted(f"Its host names (subjectAltName) lack {self._host}. Use one of them.")
+            raise Untrusted(
+                f"Its subjectAltName does not include {self._host}. Use a hostname that it lists."
+            )
         return True
 
     def _is_named_in(self, shown: crypto.X509) -> bool:

@@ -107,39 +107,39 @@ def _is(delivery: DeliveryStatus, state: str) -> bool:
 
 def _fails(found: Statuses, words: TargetWords) -> Words:
     last = max(found, key=lambda delivery: delivery.last_error_ms)
-    means = f"{last.last_error} {_waiting(found)} They are sent when it works again."
-    return "does not answer, or refuses what is sent", means, words.if_failing
+    means = f"{last.last_error} {_waiting(found)} Delivery resumes when the target recovers."
+    return "is unreachable or rejects requests", means, words.if_failing
 
 
 def _unreadable(found: Statuses, words: TargetWords) -> Words:
     buckets = name_buckets(found)
-    means = f"{found[0].last_error} Those of {buckets} are sent later, and none is lost."
-    remedy = "Start the nodes that are down. The target itself needs nothing."
-    return "waits for nodes of this cluster", means, remedy
+    means = f"{found[0].last_error} Changes to {buckets} will be sent later, and none is lost."
+    remedy = "Start the nodes that are down. No action is needed on the target."
+    return "is waiting for nodes of this cluster", means, remedy
 
 
 def _unserved(found: Statuses, words: TargetWords) -> Words:
-    means = f"The changes of {name_buckets(found)} are not sent meanwhile."
-    return "is known to no node that is up", means, words.if_unserved
+    means = f"Changes to {name_buckets(found)} are not being sent."
+    return "is not configured on any running node", means, words.if_unserved
 
 
 def _refuses(found: Statuses, words: TargetWords) -> Words:
     count = sum(delivery.refused for delivery in found)
     files = "more than " * any(d.has_more_refused for d in found) + spoken_count(count, "file")
     examples = spoken_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
-    means = f"It lacks {files}: {examples}. {found[0].last_error} All others are sent."
-    return "refuses some files", means, words.if_refusing
+    means = f"The target lacks {files}: {examples}. {found[0].last_error} All other files are sent."
+    return "rejects some files", means, words.if_refusing
 
 
 def _behind(found: Statuses, words: TargetWords) -> Words:
-    remedy = "If it does not catch up, check its speed, and any limit on the bandwidth."
+    remedy = "If the target does not catch up, check its throughput and any bandwidth limit."
     return "is far behind", _waiting(found), remedy
 
 
 def _gap(found: Statuses, words: TargetWords) -> Words:
     means = (
-        f"It was too far behind in {name_buckets(found)}. It gets all files that are there, but "
-        "may still have files that were deleted meanwhile."
+        f"The target lagged beyond the change feed's retention for {name_buckets(found)}. It "
+        "receives all existing files, but may still have files that were deleted meanwhile."
     )
     return "may have missed deletes", means, words.after_gap
 
@@ -153,10 +153,12 @@ def _waiting(found: Statuses) -> str:
     """Return a sentence on the changes that wait."""
     count = sum(delivery.waiting for delivery in found)
     if not count:
-        return f"The changes of {name_buckets(found)} wait."
+        return f"Changes to {name_buckets(found)} are pending."
     changes = spoken_count(count, "change")
     if any(delivery.has_more for delivery in found):
         changes = f"More than {changes}"
     oldest = spoken_time(max(delivery.behind_s for delivery in found))
-    wait = f"waits, for {oldest}" if count == 1 else f"wait, the oldest for {oldest}"
+    wait = (
+        f"has been pending for {oldest}" if count == 1 else f"are pending, the oldest for {oldest}"
+    )
     return f"{changes} of {name_buckets(found)} {wait}."

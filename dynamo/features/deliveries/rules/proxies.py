@@ -51,8 +51,8 @@ def _parse_proxy(text: str, variable: str) -> Proxy:
         url = parse_url(f"{scheme}://{authority}")
     except ValueError:
         raise ValueError(
-            f"The node's variable {variable} is not like http://HOST:PORT or "
-            "http://USER:PASSWORD@HOST:PORT. Write it so, or put the target's host into no_proxy, "
+            f"The node's variable {variable} must have the form http://HOST:PORT or "
+            "http://USER:PASSWORD@HOST:PORT. Correct it, or add the target's host to no_proxy, "
             "and restart the node."
         ) from None
     login = unquote_to_bytes((user if ":" in user else f"{user}:").encode(errors="surrogateescape"))

@@ -29,8 +29,8 @@ class PositionExpired(CallersFault):
 
     def __init__(self, why: str) -> None:
         super().__init__(
-            f"{why} Begin again with after=0, which reports all files that are there. Take the "
-            "others for deleted."
+            f"{why} Restart with after=0, which reports all existing files. Treat any others as "
+            "deleted."
         )
 
 

@@ -115,7 +115,7 @@ def decode_position(text: str, scope: Scope) -> Position:
     except (ValueError, msgspec.MsgspecError):
         raise BadRequest(
             "bad_position",
-            "after must be 0, or the value of `next` in an earlier answer with the same prefix.",
+            "after must be 0, or `next` from an earlier response with the same prefix.",
         ) from None
     read, tags = _unpack(done + passing), frozenset(_unpack(passing))
     times = [read.pop(tag, 0) for tag in _TIMES]

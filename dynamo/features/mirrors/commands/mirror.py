@@ -45,7 +45,7 @@ QUIET_S = 2.0
 _DELETES = {"all": True, "markers": "markers", "none": False}
 _ABOUT_DELETES = {
     "copied": "Deletes are copied too.",
-    "only markers": "Delete markers are copied too, but deleted versions stay there.",
+    "only markers": "Delete markers are copied too, but the target keeps deleted versions.",
     "not copied": "Deletes are not copied.",
 }
 
@@ -58,11 +58,12 @@ def command() -> None:
 @command.command("add")
 @click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
 @click.argument("target", metavar="URL|REMOTE[/BUCKET]")
-@click.option("--no-deletes", is_flag=True, help="Keep the copies of files that are deleted here.")
+@click.option("--no-deletes", is_flag=True, help="Do not replicate deletes to the target.")
 @click.option(
     "--deletes",
     type=click.Choice(list(_DELETES)),
-    help="The deletes to copy. With `markers`, deleted versions stay there.  [default: all]",
+    help="Which deletes to replicate. With `markers`, the target keeps deleted versions.  "
+    "[default: all]",
 )
 @with_remote
 @with_cluster
@@ -83,14 +84,19 @@ def add(
     client, source = session.client(ADD_S), read_path(place)
     found = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
     if found is None:
-        raise click.UsageError("Give a store and at most a bucket. The copies keep their names.")
+        raise click.UsageError(
+            "The target must be a URL or remote, optionally with /BUCKET. A target prefix is not "
+            "supported."
+        )
     remote, there = found[1], found[3] or source.bucket
     if found[2]:
         client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
         wanted = {**read_remote(remote, **options), "prefix": source.key}
         remote = _add_remote(client, wanted, f"{source.bucket}/{there}")
     elif any(value is not None for value in options.values()):
-        raise click.UsageError("--limit, --ca and --region go with a URL, or `dynamo remote add`.")
+        raise click.UsageError(
+            "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
+        )
     body: dict[str, Any] = {"remote": remote, "bucket": there, "prefix": source.key}
     before = {each["id"]: each for each in _find_all(client, source.bucket)}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
@@ -99,14 +105,17 @@ def add(
     text = f"{printable(place)} is now copied to {made['url']}."
     text += f" {_ABOUT_DELETES[_name_deletes(made)]}"
     if made["deletes"] and not before.get(made["id"], made)["deletes"]:
-        text += " The copies that were kept so far stay, until `dynamo mirror verify --repair`."
+        text += (
+            " Files deleted earlier remain on the target until you run `dynamo mirror verify "
+            "--repair`."
+        )
     if made.get("limits"):
         text += f" {printable(' '.join(made['limits']))}"
     elif made["loses_versions"]:
-        text += " That bucket keeps no versions, so it gets only the current ones."
+        text += " The target bucket is unversioned, so only current versions are copied."
     if made["id"] not in before:
         text += _tell_of_extras(made, _glance(client, made))
-    session.print_or_say(answer, f"{text} `dynamo mirror ls` shows how far it is.")
+    session.print_or_say(answer, f"{text} `dynamo mirror ls` shows the progress.")
 
 
 def _name_deletes(mirror: Json) -> str:
@@ -126,7 +135,7 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
             and " 403 " in failure.message
             and not remote.get("key_id")
         ):
-            advice = f"Put a key for that store into {KEY_VARIABLE}, as ID.SECRET."
+            advice = f"Set {KEY_VARIABLE} to an access key for the target, as ID.SECRET."
             raise Failure(f"{failure.message} {advice}") from None
         raise
     return name
@@ -144,7 +153,9 @@ def listed(session: Session, bucket: str) -> None:
         told = [{**each, "delivery": states.get(_name(each))} for each in mirrors]
         click.echo(json.dumps({"mirrors": told}, ensure_ascii=False))
     elif not mirrors:
-        click.echo("There are no mirrors. `dynamo mirror add BUCKET URL` makes one.", err=True)
+        click.echo(
+            "There are no mirrors. Create one with `dynamo mirror add BUCKET URL`.", err=True
+        )
     else:
         rows = [
             (
@@ -159,7 +170,7 @@ def listed(session: Session, bucket: str) -> None:
         print_deliveries(list(states.values()), session.timing.wall(), everything=True)
         for state in states.values():
             if state["refused"] and state["state"] != "failing":
-                print_text(f"The last refusal in {state['bucket']}: {state['last_error']}")
+                print_text(f"Last rejection in {state['bucket']}: {state['last_error']}")
 
 
 @command.command("rm")
@@ -172,14 +183,14 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     mirror = _choose_one(client, bucket, mirror_id)
     # It was there a moment ago. So if it is gone now, an earlier try has ended it.
     answer = client.ask("DELETE", path_of(mirror), accept=(409,))
-    session.print_or_say(answer, "The mirror has ended. The copies stay as they are.")
+    session.print_or_say(answer, "The mirror was removed. Files on the target are kept.")
 
 
 @command.command("resume")
 @click.argument("bucket", type=BUCKET_NAME)
 @click.argument("mirror_id", metavar="[ID]", default="")
-@click.option("--fetch", is_flag=True, help="Bring the files here that only the other side has.")
-@click.option("--overwrite", is_flag=True, help="Give up the copies that the mirror holds.")
+@click.option("--fetch", is_flag=True, help="Import the data that exists only on the target.")
+@click.option("--overwrite", is_flag=True, help="Discard the conflicting copies on the target.")
 @with_yes
 @with_cluster
 def resume(
@@ -195,24 +206,24 @@ def resume(
     client = session.client(PAGE_S)
     mirror = _choose_one(client, bucket, mirror_id)
     if not mirror["enabled"]:
-        raise Failure("The mirror is switched off. `dynamo mirror add` switches it on.")
+        raise Failure("The mirror is disabled. Enable it with `dynamo mirror add`.")
     decision = "fetch" if fetch else "overwrite" if overwrite else None
     if decision and (question := describe_decision(session, client, mirror, decision)):
         confirm(question, yes)
     elif decision:
         decision = None
-        click.echo("The other side has nothing to decide on.", err=True)
+        click.echo("No files on the target need a decision.", err=True)
     answer = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
-    doing = {"fetch": "fetches these files", "overwrite": "gives these copies up"}
-    text = f"The mirror {doing.get(decision or '', 'looks at all files')} now."
-    session.print_or_say(answer, f"{text} `dynamo mirror wait` waits until it is done.")
+    doing = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
+    text = f"The mirror is now {doing.get(decision or '', 'rescanning all files')}."
+    session.print_or_say(answer, f"{text} Run `dynamo mirror wait` to wait for completion.")
 
 
 @command.command("verify")
 @click.argument("bucket", type=BUCKET_NAME)
 @click.argument("mirror_id", metavar="[ID]", default="")
 @click.option("--content", is_flag=True, help="Download all copies, and compare each byte.")
-@click.option("--repair", is_flag=True, help="Make the copies like their originals.")
+@click.option("--repair", is_flag=True, help="Update the target to match the source.")
 @with_yes
 @with_cluster
 def verify(
@@ -248,7 +259,7 @@ def verify(
 @command.command("wait")
 @click.argument("bucket", type=BUCKET_NAME, default="")
 @click.option(
-    "--timeout", type=SECONDS, metavar="SECONDS", default=86400.0, help="Give up after this time."
+    "--timeout", type=SECONDS, metavar="SECONDS", default=86400.0, help="Maximum time to wait."
 )
 @with_cluster
 def wait(session: Session, bucket: str, timeout: float) -> None:
@@ -274,13 +285,17 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                     client.ask("POST", f"{path_of(mirror)}/resume", body={})
                 busy_at = timing.now()
             if why and now - began >= timeout:
-                raise Failure(f"Not all is copied after {span(now - began)}. {why}")
+                raise Failure(f"Replication is still incomplete after {span(now - began)}. {why}")
             bar.show(why)
             timing.sleep(POLL_S)
     lacking = sorted({thing for state in states.values() for thing in state.get("omissions", ())})
-    text = f"All is copied, but some copies lack {names(lacking)}." if lacking else "All is copied."
+    text = (
+        f"All files are copied, but some copies lack {names(lacking)}."
+        if lacking
+        else "All files are copied."
+    )
     text += "".join(_tell_of_extras(m, [f for f in found if f["risk"]]) for m, found in glances)
-    click.echo(printable(text) if mirrors else "All mirrors are switched off.", err=True)
+    click.echo(printable(text) if mirrors else "All mirrors are disabled.", err=True)
 
 
 def _glance(client: NodeClient, mirror: Json) -> list[Json]:
@@ -298,8 +313,8 @@ def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
         return ""
     command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
     return printable(
-        f" {mirror['url']} has files that this side lacks, such as {keys[0]}. They stay, and "
-        f"`{command}` brings them here."
+        f" {mirror['url']} has files that the source lacks, such as {keys[0]}. They are kept. To "
+        f"import them, run `{command}`."
     )
 
 
@@ -307,16 +322,16 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
     """Return what a mirror has not done yet, or "". Raise `Failure` if waiting does not help."""
     name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
-        return printable(f"{name} does not run.")
+        return printable(f"{name} is not running.")
     if state.get("held") and not state["failing_since_ms"]:
-        raise Failure(printable(f"{name} waits for you. {state['last_error']}"))
+        raise Failure(printable(f"{name} needs a decision. {state['last_error']}"))
     if has_only_refused(state):
         count, examples = name_refused(state)
         raise Failure(printable(f"{name} cannot copy {count}: {examples}. {state['last_error']}"))
     if state["state"] == "failing":
-        return printable(f"{name} fails: {state['last_error']}")
+        return printable(f"{name} is failing: {state['last_error']}")
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
-        return printable(f"{name} compares both sides.")
+        return printable(f"{name} is comparing source and target.")
     more = "at least " * state["has_more"] + spoken_count(state["waiting"], "file")
     return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
 
@@ -333,7 +348,7 @@ def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
     """Return the mirror with an id, or with "" all of a bucket. Raise `Failure` for none."""
     wanted = [m for m in _find_all(client, bucket) if mirror_id in ("", m["id"], m["remote"])]
     if not wanted:
-        raise Failure("There is no such mirror. `dynamo mirror ls` lists all.", NOT_THERE)
+        raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", NOT_THERE)
     return wanted
 
 

@@ -25,10 +25,10 @@ _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb the options that describe a remote, for `read_remote`."""
-    limit = "Send at most so much per second for each mirror, such as 10MB. 0 ends the limit."
-    ca = "The certificate authority of the other store, if the nodes do not trust it anyway."
+    limit = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
+    ca = "CA certificate of the target, if the nodes do not already trust it."
     for option in (
-        click.option("--region", help="The region of the other store, if it does not tell it."),
+        click.option("--region", help="Region of the target, if it cannot be detected."),
         click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
         click.option("--limit", type=RATE, metavar="SIZE", help=limit),
     ):
@@ -55,7 +55,7 @@ def _read_key() -> StoreKey | None:
     """Return the key for the other store. Ask for it unless the variable has it."""
     text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
     if not text and sys.stdin.isatty():
-        question = "Access key for the other store (ID.SECRET; nothing to set no new one)"
+        question = "Access key for the target (ID.SECRET; leave empty for no change)"
         text = click.prompt(question, "", hide_input=True, show_default=False, err=True).strip()
     if not (text or token):
         return None
@@ -64,7 +64,7 @@ def _read_key() -> StoreKey | None:
     except ValueError as error:
         raise Failure(f"{KEY_VARIABLE} {error}.", WRONG_USE) from None
     if not "".join((*key, token)).isprintable():
-        why = "The key has a character that no key has, such as a line break. Copy it again."
+        why = "The access key contains an invalid character, such as a line break. Copy it again."
         raise Failure(why, WRONG_USE)
     return key._replace(session_token=key.session_token or token)
 
@@ -93,7 +93,9 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     """
     body = read_remote(url, **options)
     answer = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
-    session.print_or_say(answer, f"This copies a bucket there:  dynamo mirror add BUCKET {name}")
+    session.print_or_say(
+        answer, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
+    )
 
 
 @command.command("ls")
@@ -103,7 +105,7 @@ def listed(session: Session) -> None:
     answer = session.client().ask("GET", "/v1/remotes")
     remotes = answer.json()["remotes"]
     if session.as_json or not remotes:
-        session.print_or_say(answer, "There are no remotes. `dynamo remote add` names one.")
+        session.print_or_say(answer, "There are no remotes. Create one with `dynamo remote add`.")
         return
     rows = [
         (
@@ -127,5 +129,5 @@ def remove(session: Session, name: str, yes: bool) -> None:
         raise Failure(f"There is no remote {printable(name)}.", NOT_THERE)
     mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
     if buckets := sorted({each["bucket"] for each in mirrors if each["remote"] == name}):
-        confirm(f"The mirrors of {printable(names(buckets))} will stop. Forget the remote?", yes)
+        confirm(f"The mirrors of {printable(names(buckets))} will stop. Remove the remote?", yes)
     client.ask("DELETE", f"/v1/remotes/{quoted(name)}")

@@ -16,12 +16,12 @@ from dynamo.text.phrases import number, printable, spoken_count
 Json = Mapping[str, Any]
 
 _DIFFERENCES = {
-    "missing": "has no copy",
-    "different": "has another copy",
+    "missing": "is missing on the target",
+    "different": "differs on the target",
     "partial": "has an incomplete copy",
-    "extra": "exists only there",
-    "newer": "is newer there",
-    "failed": "fails",
+    "extra": "exists only on the target",
+    "newer": "is newer on the target",
+    "failed": "failed",
 }
 
 
@@ -50,7 +50,7 @@ def explain_difference(found: Json) -> str:
     """Return a line about a file that differs."""
     text = f"{found['key']} {_DIFFERENCES.get(found['difference'], 'differs')}"
     reason = found["reason"] or ("It may be the last copy." if found.get("risk") else "")
-    return printable(text + (": mended" if found["mended"] else f": {reason}" if reason else ""))
+    return printable(text + (": repaired" if found["mended"] else f": {reason}" if reason else ""))
 
 
 def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
@@ -62,8 +62,8 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
             each["difference"] for each in page["differences"] if each.get("risk") != "lost"
         )
     harm = _name_harm(counts["different"] + counts["newer"] + counts["partial"], counts["extra"])
-    where = f"{printable(mirror['url'])}, of {spoken_count(files, 'file')} in all"
-    return harm and f"A repair {harm} in {where}. They may be the last copies. Go on?"
+    where = f"{printable(mirror['url'])}, out of {spoken_count(files, 'file')}"
+    return harm and f"A repair {harm} in {where}. They may be the last copies. Continue?"
 
 
 def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
@@ -80,19 +80,21 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     if not counts:
         return ""
     if decision == "fetch":
-        text = f"This brings {spoken_count(both + only_there, 'file')} here from {url}."
+        text = f"This imports {spoken_count(both + only_there, 'file')} from {url}."
         if both:
             text += (
-                f" For {number(both)}, this side has another content. If that is older, it is "
-                "replaced. If it is newer, both stay, and the other is named with `.from-mirror`."
+                f" For {number(both)} of them, the source has different content. Older source "
+                "files are replaced. Newer ones are kept, and the import gets a `.from-mirror` "
+                "suffix."
             )
-        return f"{text} Go on?"
+        return f"{text} Continue?"
     harm = _name_harm(both, only_there if mirror["deletes"] else 0)
     if not harm:
         return (
-            f"The mirror will no longer guard {spoken_count(only_there, 'file')} in {url}. Go on?"
+            f"The mirror will no longer protect {spoken_count(only_there, 'file')} in {url}. "
+            "Continue?"
         )
-    return f"This {harm} in {url}. They may be the last copies. Go on?"
+    return f"This {harm} in {url}. They may be the last copies. Continue?"
 
 
 def _name_harm(overwritten: int, deleted: int) -> str:
@@ -127,24 +129,28 @@ class VerifiedSums:
         """Return the last line."""
         sentences = [f"Compared {spoken_count(self.files, 'file')}{' with contents' * has_read}."]
         if self.mended:
-            sentences.append(f"Mended {self.mended}.")
+            sentences.append(f"Repaired {self.mended}.")
         if self.kept:
             files = spoken_count(self.kept, "file")
-            sentences.append(f"The other side keeps more of {files}, as deletes are not copied.")
+            sentences.append(
+                f"The target retains deleted data of {files}, as deletes are not copied."
+            )
         if self.unread:
             versions = spoken_count(self.unread, "version")
-            sentences.append(f"The content of {versions} under keys of clients was not read.")
+            sentences.append(f"The content of {versions} encrypted with SSE-C was not compared.")
         if not self.left:
             is_whole = not (self.kept or self.unread)
-            return " ".join([*sentences, "All are equal." if is_whole else "All else is equal."])
+            return " ".join(
+                [*sentences, "All are equal." if is_whole else "Everything else is equal."]
+            )
         sentences.append(f"Not equal: {self.left}.")
         if self.at_risk:
             sentences.append(
-                f"The other side may have the last copy of {number(self.at_risk)}. `dynamo mirror "
-                "resume` brings these here with --fetch, or gives them up with --overwrite."
+                f"The target may have the last copy of {number(self.at_risk)}. Run `dynamo mirror "
+                "resume` with --fetch to import them, or with --overwrite to discard them."
             )
         elif self.partial == self.left:
-            sentences.append("The contents are there. If the store takes the rest, use --repair.")
+            sentences.append("Only metadata differs. If the target supports it, use --repair.")
         elif not has_repaired:
-            sentences.append("--repair makes the copies like the files here, and asks first.")
+            sentences.append("--repair updates the target to match the source, after confirmation.")
         return " ".join(sentences)

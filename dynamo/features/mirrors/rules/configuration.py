@@ -147,9 +147,9 @@ def replace_mirrors(
     Raise `BadRequest` if the mirrors are too many, or if two of them are alike.
     """
     if len(wanted) > MIRRORS_MAX:
-        raise bad_mirror(f"A bucket has at most {MIRRORS_MAX} mirrors. Remove one first.")
+        raise bad_mirror(f"A bucket can have at most {MIRRORS_MAX} mirrors. Remove one first.")
     if min(len({m.id for m in wanted}), len({m.route for m in wanted})) < len(wanted):
-        raise bad_mirror("Two mirrors have the same id, or copy the same files to the same place.")
+        raise bad_mirror("Two mirrors have the same id, or the same prefix and target.")
     before = mirrors_of(properties)
     known = {mirror.route: mirror for mirror in before}
     mirrors = []
@@ -225,7 +225,7 @@ def make_mirror_id(route: tuple[str, str, str]) -> str:
 def check_remote_name(name: str) -> str:
     """Return the name of a remote. Raise `BadRequest` if it is not valid."""
     if not _REMOTE_NAME.fullmatch(name):
-        raise bad_mirror("The name of a remote has 1 to 64 letters, digits, dots and hyphens.")
+        raise bad_mirror("A remote name must have 1 to 64 letters, digits, dots and hyphens.")
     return name
 
 
@@ -233,8 +233,8 @@ def check_bucket_there(name: str) -> str:
     """Return the name of a bucket at a remote. Raise `BadRequest` if no S3 store takes it."""
     if not _BUCKET_NAME.fullmatch(name):
         raise bad_mirror(
-            f"{name!r} is no name for a bucket in an S3 store. Name another bucket there, with "
-            "small letters, digits, dots and hyphens."
+            f"{name!r} is not a valid S3 bucket name. Specify a target bucket with lowercase "
+            "letters, digits, dots and hyphens."
         )
     return name
 

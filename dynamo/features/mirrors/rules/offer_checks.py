@@ -57,9 +57,11 @@ def check_offer(offer: Offer, now_ms: int) -> None:
         raise bad_offer("The id or the ETag of the version is not valid.")
     latest = (now_ms + CLOCK_S * 1000) << LOGICAL_BITS
     if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > latest:
-        raise bad_offer("The file was written in the future. Set the clocks of both clusters.")
+        raise bad_offer(
+            "The file's timestamp is in the future. Synchronize the clocks of both clusters."
+        )
     if offer.stamp < (not offer.is_deleted):
-        raise bad_offer("The version has no time.")
+        raise bad_offer("The version has no timestamp.")
     headers = [f"{name}\n{text}" for name, text in offer.meta.items()]
     is_valid = all(map(_META.fullmatch, headers)) and "\n" not in "".join(offer.meta)
     if not is_valid or len(offer.content_type) + sum(map(len, headers)) > HEADERS_BYTES_MAX:
@@ -69,7 +71,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
     ):
         raise bad_offer("The tags or the locks of the file are not valid.")
     if not _is_content(offer):
-        raise bad_offer("The content of the file is not as the offer describes it.")
+        raise bad_offer("The content of the file does not match its declared size or format.")
 
 
 def list_actions(offer: Offer) -> list[str]:

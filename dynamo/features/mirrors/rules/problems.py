@@ -21,10 +21,10 @@ from dynamo.text.phrases import spoken_count
 
 _WORDS = TargetWords(
     noun="mirror",
-    if_failing="Check that the other store is up, and that it accepts the mirror's key.",
-    if_unserved="Add the remote again with `dynamo remote add`, or end the mirror with `dynamo "
-    "mirror rm`.",
-    if_refusing="Mend the cause. `dynamo mirror resume BUCKET` then tries all of them at once.",
+    if_failing="Check that the target is up and accepts the mirror's access key.",
+    if_unserved="Add the remote again with `dynamo remote add`, or remove the mirror with "
+    "`dynamo mirror rm`.",
+    if_refusing="Fix the cause, then run `dynamo mirror resume BUCKET` to retry the files now.",
     after_gap="Compare both sides with `dynamo mirror verify`.",
 )
 
@@ -40,27 +40,29 @@ def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
 
 def _holds(delivery: DeliveryStatus) -> Problem:
     target, command = delivery.title or delivery.target, _resume_command(delivery)
-    what = "has stopped" if delivery.is_stopped else "holds back files"
+    what = "has stopped" if delivery.is_stopped else "is skipping files"
     return Problem(
         "mirror_stopped" if delivery.is_stopped else "mirror_holds",
         "bad" if delivery.is_stopped else "warn",
         f"{target} {delivery.bucket} {delivery.mirror}",
-        f"The mirror of {delivery.bucket} to {target} {what}, because the other side is ahead.",
+        f"The mirror of {delivery.bucket} to {target} {what}, because the target is ahead of the "
+        "source.",
         explain_holding(delivery),
         (
             Remedy(
-                "Bring these files here. No content is lost on that side.", f"{command} --fetch"
+                "Import these files from the target. None of its data is lost.",
+                f"{command} --fetch",
             ),
-            Remedy("Or give them up. It shows how many, and asks.", f"{command} --overwrite"),
+            Remedy("Or discard the target's copies, after confirmation.", f"{command} --overwrite"),
         ),
     )
 
 
 def _lost_copies(found: Statuses, words: TargetWords) -> Words:
-    means = f"Copies of files of {name_buckets(found)} were missing there. They are sent again."
+    means = f"Files of {name_buckets(found)} were missing on the target, and are being sent again."
     remedy = (
-        "Find out what has deleted them, such as a lifecycle rule or a lost disk. Then `dynamo "
-        "mirror verify` shows if all are back, and `dynamo mirror resume` ends this warning."
+        "Find out what deleted them, such as a lifecycle rule or a failed disk. Then check the "
+        "target with `dynamo mirror verify`, and clear this warning with `dynamo mirror resume`."
     )
     return "has lost copies", means, remedy
 
@@ -71,13 +73,13 @@ def explain_holding(status: DeliveryStatus) -> str:
     which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
     if status.is_stopped:
         return (
-            f"The other side is ahead in {which} This side has lost what it once sent, as after a "
-            "restore from snapshots. The mirror replaces and deletes no copy now, but sends new "
-            "files."
+            f"The target is ahead in {which} The source has lost data that it had replicated, for "
+            "example in a rollback to a snapshot. The mirror still sends new files, but "
+            "overwrites and deletes nothing."
         )
     return (
-        f"The other side has contents that this side does not know, in {which} The mirror leaves "
-        "them, because they may be the last copies. It goes on with all other files."
+        f"The target has content unknown to the source in {which} The mirror skips these files, "
+        "because they may be the last copies. All other files are replicated."
     )
 
 
@@ -85,8 +87,8 @@ def offer_ways_out(status: DeliveryStatus) -> str:
     """Return a text with the two commands that end the holding."""
     command = _resume_command(status)
     return (
-        f"To bring these files here, run `{command} --fetch`. To give them up, run "
-        f"`{command} --overwrite`."
+        f"To import these files, run `{command} --fetch`. To discard them, run `{command} "
+        "--overwrite`."
     )
 
 

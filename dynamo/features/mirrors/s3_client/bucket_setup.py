@@ -54,20 +54,24 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
     """Return a sentence for each thing that copies in a store of another kind will lack."""
     limits, probes, key = [], StoreProbes(target), f"{target.prefix}{_PROBE_NAME}"
     if versioning_of(source.properties) and not has_versions:
-        limits.append(f"It gets only the current versions. {await _explain_versioning(target)}")
+        limits.append(f"Only current versions are copied. {await _explain_versioning(target)}")
     if can_lock(source.properties):
-        limits.append("The copies get no locks, except for a default retention of that bucket.")
+        limits.append("Object locks are not copied. Only the target's default retention applies.")
     try:
         if not await probes.can_tag(key, {"a": "b"}):
             limits.append(
-                "The copies get no tags: the store has none, or the key may not set them."
+                "Tags are not copied: the target does not support them, or the key may not set "
+                "them."
             )
         if default_key(source) is not None:
             await probes.find_encryption(key)
     except DeliveryFailed as error:
-        limits.append(f"Files may be refused. {error}")
+        limits.append(f"The target may reject files. {error}")
     if not probes.can_abort:
-        limits.append("Unfinished uploads stay there, unless the key gets s3:AbortMultipartUpload.")
+        limits.append(
+            "Incomplete multipart uploads remain on the target unless the key has "
+            "s3:AbortMultipartUpload."
+        )
     return limits
 
 
@@ -77,8 +81,8 @@ async def _explain_versioning(target: RemoteBucket) -> str:
     except DeliveryFailed as error:
         return str(error)
     if told.findtext("Status") == "Suspended":
-        return "Versioning is suspended there."
-    return "The store keeps no versions, or the key may not switch them on."
+        return "Versioning is suspended on the target."
+    return "The target does not support versioning, or the key may not enable it."
 
 
 async def make_bucket(target: RemoteBucket, source: Bucket) -> None:

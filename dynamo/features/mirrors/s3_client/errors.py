@@ -65,7 +65,7 @@ class StoreRefused(DeliveryFailed):
         )
         self.date = answer.headers.get(b"date", b"").decode("latin-1")
         self.region = _find_region(answer, self.said)
-        text = f"The other store has answered {answer.status} {self.store_code}".strip()
+        text = f"The target returned {answer.status} {self.store_code}".strip()
         text += f": {self.said.rstrip('.')}." if self.said else "."
         is_busy = "cap exceeded" in self.said  # B2 says so when an account is at its limit.
         is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
@@ -81,27 +81,27 @@ class StoreRefused(DeliveryFailed):
         code, asked = self.store_code, self.asked
         if code in _OF_TOKEN or (code == "InvalidAccessKeyId" and asked.is_temporary):
             if not asked.is_temporary:
-                return "The key is a temporary one, so give its session token too."
+                return "The access key is temporary, so its session token is required."
             return f"The temporary key has expired, or its session token is wrong. {_NEW_KEY}"
         if code == "InvalidAccessKeyId" or "No such key" in self.said:
             return (
-                f"The id that it got is {asked.key_id!r}. Write a dot in an id as %2E, and give a "
-                "temporary key with its session token."
+                f"The key id sent was {asked.key_id!r}. Write a dot in an id as %2E, and include "
+                "the session token of a temporary key."
             )
         if self.is_about_signature:
             return "A proxy may have changed the request." if asked.key else "Check the secret."
         if 300 <= self.status < 400:
-            where = f"The region of its bucket is {self.region!r}. " if self.region else ""
-            return f"{where}Nodes follow no redirect, so give the URL at which the bucket is."
+            where = f"The bucket is in region {self.region!r}. " if self.region else ""
+            return f"{where}Redirects are not followed, so use the bucket's own endpoint."
         if code == "NoSuchKey" and asked.method and not asked.key:
-            return "If the host's name begins with that of the bucket, move it to the URL's end."
+            return "If the hostname starts with the bucket name, use a path-style URL instead."
         if not code and asked.method not in ("", "HEAD"):
             return (
-                "That is no error of S3. It may come from a proxy on the way, from another kind of "
-                "server, or from a port that wants https."
+                "This is not an S3 error response. It may come from a proxy, another kind of "
+                "server, or a port that requires https."
             )
         if code == "MetadataTooLarge":
-            return "Store the file here with less metadata."
+            return "Reduce the metadata of the source file."
         # Other words name another cause, such as a lock, a KMS key or a full account.
         if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
             return _name_right(asked) if code in ("AccessDenied", "") else ""
@@ -118,16 +118,19 @@ def _name_right(asked: StoreRequest) -> str:
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
     if asked.key:
         action = verb + "Object" + "Version" * ("versionId" in query)
-        return f"The key needs the right s3:{action}{'Tagging' * ('tagging' in query)} there."
+        return (
+            f"The key needs the permission s3:{action}{'Tagging' * ('tagging' in query)} on the "
+            "target."
+        )
     if "versioning" in query:
-        return f"The key needs the right s3:{verb}BucketVersioning there."
+        return f"The key needs the permission s3:{verb}BucketVersioning on the target."
     if method == "PUT":
-        return "The bucket is missing there. Make it, or give the key the right s3:CreateBucket."
+        return "The target bucket does not exist. Create it, or grant the key s3:CreateBucket."
     prefix = query.get("prefix", "")
-    text = f"The key needs the right s3:ListBucket{'Versions' * ('versions' in query)} for "
+    text = f"The key needs the permission s3:ListBucket{'Versions' * ('versions' in query)} for "
     if prefix:
-        return f"{text}all names that begin with {prefix!r}."
-    return f"{text}the whole bucket. If it has rights for one prefix, mirror BUCKET/PREFIX."
+        return f"{text}the prefix {prefix!r}."
+    return f"{text}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
 
 
 def _find_region(answer: TargetAnswer, said: str) -> str:

@@ -26,7 +26,7 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
 )
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, Workarounds, tag_header
 
-_NEEDS_ENCRYPTION = "The file is encrypted, so that store has to offer SSE-S3."
+_NEEDS_ENCRYPTION = "The file is encrypted, so the target must support SSE-S3."
 _KMS_KEY = ENCRYPTION + b"-aws-kms-key-id"
 
 _ALWAYS_ENCRYPT = (".r2.cloudflarestorage.com", ".storage.googleapis.com")
@@ -69,18 +69,18 @@ class StoreProbes:
     async def explain_name(self, key: str) -> str:
         """Return why the store can have no file of this name, or "" if it can."""
         if ".." in key.split("/"):
-            return "The name has a part `..`, by which some stores would leave the bucket."
+            return "The name has a `..` segment, which some stores resolve outside the bucket."
         if max(map(len, key.encode().split(b"/"))) > _PART_BYTES_MAX:
             try:
                 await self.target.head(key)
             except StoreRefused as error:
                 if error.status != 400 or error.is_down:
                     raise
-                return "The other store does not take a name with such a long part."
+                return "The target rejects this name, because a path segment is too long."
         if await self._is_taken_by_twin(key):
             return (
-                "The other store takes this name for that of another file, which differs only in "
-                "how its accents are encoded. Rename one of them."
+                "On the target, this name collides with a file whose name differs only in "
+                "Unicode normalization. Rename one of them."
             )
         oddities = {each for each in _ODDITIES if each.search(key)}
         if oddities <= self._kept:
@@ -91,10 +91,12 @@ class StoreProbes:
         except StoreRefused as error:
             if error.status not in (400, 414) or error.is_down:
                 raise
-            return f"The other store does not take this name. {error}"
+            return f"The target rejects this name. {error}"
         # XML cannot carry all characters.
         if _NOT_PLAIN.sub("", name) != _NOT_PLAIN.sub("", key):
-            return f"The other store would call the file {name!r}, which may be another file."
+            return (
+                f"The target would store the file as {name!r}, which could overwrite another file."
+            )
         self._kept |= oddities
         return ""
 
@@ -119,7 +121,7 @@ class StoreProbes:
             return self._encryption
         if self.always_encrypts:
             return {}
-        why = "The other store would not encrypt the copy."
+        why = "The target would not encrypt the copy."
         # The bucket's own default comes first. It may name a key, and a policy may demand that.
         for wish in ({}, {ENCRYPTION: b"AES256"}):
             try:

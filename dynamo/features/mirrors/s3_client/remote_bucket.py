@@ -155,7 +155,7 @@ class RemoteBucket:
             packed = await self._exchange(asked, headers, body, store_key, takes_packed=True)
             answer = answer if packed.status >= 300 or _is_unpacked(packed) else packed
         if answer.is_cut:
-            raise DeliveryFailed("The answer of the other store is too long, or has broken off.")
+            raise DeliveryFailed("The target's response is too large or truncated.")
         return answer
 
     async def _exchange(
@@ -260,7 +260,7 @@ class RemoteBucket:
             if following == start:
                 break
             start = following
-        raise DeliveryFailed("The listing of the other store does not end, so it cannot be read.")
+        raise DeliveryFailed("The target's listing does not terminate.")
 
 
 def etag_in(answer: TargetAnswer) -> str:
@@ -293,5 +293,5 @@ async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
 
 
 def _not_a_store() -> DeliveryFailed:
-    why = "The answer is not that of an S3 store. Check the port in the URL."
+    why = "The response is not from an S3 API. Check the port in the URL."
     return DeliveryFailed(why, is_down=True)

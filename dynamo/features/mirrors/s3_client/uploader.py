@@ -154,7 +154,7 @@ class Uploader:
             raise
         # Status 200 and blanks only say that the store has begun.
         if b"CompleteMultipartUploadResult" not in answer.body:
-            raise DeliveryFailed("The other store has not confirmed the end of the upload.")
+            raise DeliveryFailed("The target did not confirm completion of the multipart upload.")
         self._unfinished.pop(key, None)
         return answer
 
@@ -272,7 +272,7 @@ def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
     """
     etag = etag_in(answer).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
-        raise DeliveryFailed("The other store has received other bytes than those that were sent.")
+        raise DeliveryFailed("The ETag returned by the target does not match the uploaded data.")
     return answer
 
 

@@ -34,8 +34,8 @@ LOOK_S = 0.1
 """Seconds between two tries to reach a process that is down."""
 
 STANDS_STILL = (
-    "The process of this node that has taken the request stands still. The change may still take "
-    "effect. Try again."
+    "The process handling this request is unresponsive. The change may still take effect. Try "
+    "again."
 )
 
 

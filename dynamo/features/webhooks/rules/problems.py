@@ -11,10 +11,10 @@ _WORDS = TargetWords(
     noun="webhook",
     if_failing="Start the receiver, or correct its URL: with `dynamo webhook allow NAME URL`, or "
     "under events.webhooks.",
-    if_unserved="Give it a URL with `dynamo webhook allow NAME URL`, or end its events with "
+    if_unserved="Set the webhook's URL with `dynamo webhook allow NAME URL`, or remove it with "
     "`dynamo webhook rm BUCKET NAME`.",
-    if_refusing="Look for the reason in its log. The files are tried again until it takes them.",
-    after_gap="Compare what the receiver knows with a listing of the bucket.",
+    if_refusing="Check the receiver's log. The events are retried until it accepts them.",
+    after_gap="Reconcile the receiver's state with a listing of the bucket.",
 )
 
 
