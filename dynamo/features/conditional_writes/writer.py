@@ -3,7 +3,7 @@
 A request runs rounds (`dynamo.features.conditional_writes.rounds`) until its fate is certain. Each
 round first completes what an earlier one may have decided. Then it finds the request stored or
 refused already, or it tests the condition and proposes the outcome. A node runs one round at a time
-for each file. docs/internals/features/conditions.md says why the answers are exact.
+for each file. docs/internals/features/conditional-writes.md says why the answers are exact.
 """
 
 from __future__ import annotations

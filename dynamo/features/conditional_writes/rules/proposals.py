@@ -7,7 +7,7 @@ next attempt must complete it. All others are closed.
 
 Plain writes take no part in this. A conditional version gets the place directly behind its base, so
 a plain write at the same moment is simply the later one (Burke, Cheng and Lloyd, "Gryff", 2020).
-docs/internals/features/conditions.md explains the whole protocol.
+docs/internals/features/conditional-writes.md explains the whole protocol.
 """
 
 from __future__ import annotations
