@@ -145,10 +145,9 @@ limits:
 repair:                    # anti-entropy and scrubbing
   interval: 600.0          # longest time in seconds between two comparisons of the same two nodes;
                            # about half of it while nothing is written
-  scrub_bytes_per_second: 8MiB/s  # Each node also reads its whole disk again to find damage. This
-                           # is the highest speed. At 8 MiB/s, a terabyte takes 36 hours.
-  scrub_interval: 86400.0  # shortest time in seconds from the start of one such pass to the next;
-                           # a pass is spread over half of it
+  scrub_interval: null     # seconds in which each disk is read once to detect corruption;
+                           # null: 1 to 30 days, depending on the amount of data
+  scrub_bytes_per_second: null  # rate limit for each disk, e.g. 8MiB/s; null: what the interval needs
 
 lifecycle:                 # rules by which S3 clients let old files expire
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one

@@ -37,7 +37,9 @@ def member_config(host: Config, index: int, steps: int | None = None) -> Config:
     """
     node, limits, count = host.node, host.limits, host.node.processes
     steps = index if steps is None else steps
-    scrub_rate = max(1, host.repair.scrub_bytes_per_second // count)
+    scrub_rate = host.repair.scrub_bytes_per_second
+    if scrub_rate is not None and not node.disks:  # The processes share one disk.
+        scrub_rate = max(1, scrub_rate // count)
     seeds = (host.advertise.cluster,) if index else host.cluster.seeds
     return replace(
         host,

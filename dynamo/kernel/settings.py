@@ -332,12 +332,12 @@ class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     interval: Seconds = 600.0
     """Longest time in seconds between two comparisons with the same peer."""
 
-    scrub_bytes_per_second: Annotated[int, RATE] = 8 * 1024**2
-    """Highest rate at which the scrub reads the disk."""
+    scrub_bytes_per_second: Annotated[int, RATE] | None = None
+    """Rate limit of the scrub for each disk. None allows whatever its period requires."""
 
-    scrub_interval: Seconds = 86400.0
-    """Shortest time in seconds from the start of one scrub of the whole disk to the next. A scrub
-    is spread over half of it."""
+    scrub_interval: Seconds | None = None
+    """Seconds from the start of one scrub pass to the next. None means 1 to 30 days, depending on
+    the amount of data."""
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -30,6 +30,8 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     yield Gauge("chunks_kept_for_readers", {(): len(records.uses)})
     yield Gauge("chunks_given_up", {(): records.uses.given_up}, counter=True)
     yield Gauge("scrub_passes", {(): scrub.passes}, counter=True)
+    yield Gauge("scrub_age_seconds", {(): round(scrub.schedule.age())})
+    yield Gauge("scrub_late", {(): int(scrub.schedule.is_late())})
     yield Gauge("mended", {(): scrub.corruption_repair.repaired}, counter=True)
     hints = {(target,): count for target, count in records.hints.counts.items()}
     yield Gauge("hints_pending", hints, ("target",))

@@ -89,6 +89,7 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (neighbour(refilling=5), "disk_refills", "note", False, "5 partitions are left"),
     (neighbour(clock_ahead_s=3.0), "clock_off", "warn", False, "n2 is 3 s ahead of the clock"),
     (found(paused=("scrub",)), "task_paused", "note", False, "scrub is paused"),
+    (found(late_scrub_age_s=40 * 86400), "scrub_late", "warn", False, "for 40 days"),
     (found(change_waits=("For n2.",)), "change_waits", "note", False, "waits. For n2."),
     (
         found(tombstones=7, tombstones_wait="n2 must be there"),

@@ -41,6 +41,7 @@ OF_ANY_PROCESS = frozenset(
         "log_fails",
         "hints_stay",
         "many_versions",
+        "scrub_late",
         "tombstones_wait",
         "coding_waits",
         "freeing_waits",

@@ -34,6 +34,7 @@ from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
@@ -160,7 +161,8 @@ class BackgroundTasks:
         mending = CorruptionRepair(view, records, clock, defaults, env.metrics, env.journal.tell)
         rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
         self.corruption_repair = mending
-        self.scrub = Scrubber(records, mending, clock, env.metrics, rate, interval)
+        schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
+        self.scrub = Scrubber(records, mending, clock, env.metrics, schedule)
 
     def _sources(self) -> StateSources:
         return StateSources(self._cluster.view, self._moved_state)

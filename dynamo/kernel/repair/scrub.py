@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import NamedTuple
 
 import attrs
@@ -31,13 +32,15 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.repair.table_checks import check_table
 from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.preloader import pages_read
+from dynamo.kernel.storage.facts import read_sound_fact
 from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
+from dynamo.kernel.storage.records.row_repair import SCRUB_SCHEDULE, RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, ScrubPosition
 from dynamo.kernel.storage.row_summaries import needs_outline
 from dynamo.log import make_logger
@@ -59,8 +62,8 @@ SLOW_PART = 0.1
 """The part of its time that a slow disk has for the scrub. Such a disk needs long for small files,
 although they have few bytes."""
 
-SPREAD = 0.5
-"""The part of `interval` over which a pass is spread."""
+SLOW_PART_BEHIND = 0.5
+"""Replaces `SLOW_PART` while the pass is behind schedule."""
 
 PASS_BYTES = 2 * 1024 * 1024
 FILE_BYTES = 1024
@@ -99,20 +102,13 @@ class Scrubber(Task):
     corruption_repair: CorruptionRepair
     clock: IReactorTime
     metrics: Metrics
-    bytes_per_second: int
-    interval: float
-    """Seconds from the start of one pass to the next."""
-
+    schedule: ScrubSchedule
     orphan_s: float = ORPHAN_S
     passes: int = 0
     """Passes completed by this process."""
 
     _position: ScrubPosition = START
-    _under_way: bool = False
     _restarts: bool = False
-    _due: float = 0.0
-    """Time when the next pass may begin."""
-
     _credit: float = 0.0
     """Bytes that may be read now without exceeding the rate. Below 0 after a large read."""
 
@@ -136,6 +132,13 @@ class Scrubber(Task):
         self._repair = RowRepair(self.records)
         self._audit = ChunkAudit(self.records, self.corruption_repair)
         self._position = scrub_position(self.records.engine.view())
+        self.schedule.restore(read_sound_fact(self.records.engine.view(), SCRUB_SCHEDULE))
+        self.idle_s = min(1.0, max(self.schedule.period / 10, 0.1))
+        self._credited = self._written_down = self.clock.seconds()
+
+    def is_restoring(self) -> bool:
+        """Claim a guaranteed time budget while the pass is behind schedule."""
+        return self.schedule.is_behind
 
     async def step(self) -> bool:
         """Do a step of the audit of the chunks if one is due, otherwise a step of the pass."""
@@ -151,17 +154,14 @@ class Scrubber(Task):
     async def _go_on(self) -> bool:
         """Verify a piece of the disk. Return True if the next piece may follow at once."""
         now = self.clock.seconds()
-        if self._restarts:
-            self._restarts, self._under_way, self._position, self._due = False, False, START, now
-        if not self._under_way:
-            if now < self._due:
-                return False
-            self._under_way, self._due = True, now + self.interval
-            self._credited = self._written_down = now
-            self._in_pass = 0
-        most, rate = max(self.bytes_per_second, LOOK_BYTES), self._rate()
-        self._credit += rate * (now - self._credited)
-        self._credit = min(self._credit, most, STEP_BYTES)
+        if not self._start_if_due():
+            return False
+        rate = inf if self.is_hurried() else self.schedule.rate()
+        if rate == inf:
+            self._credit = STEP_BYTES
+        else:
+            most = min(max(self.schedule.rate_max or inf, LOOK_BYTES), STEP_BYTES)
+            self._credit = min(self._credit + rate * (now - self._credited), most)
         self._credited = now
         # Unlike chunks, rows take much processor time. So only rows end a step early.
         held_up = 0
@@ -175,32 +175,38 @@ class Scrubber(Task):
             self._in_pass += used
             if self._position == START:
                 await self._finish()
-                return False
+                return self._restarts
         if now >= self._written_down + WRITE_DOWN_S:
             self._written_down = now
-            await self._repair.write_down(self._position)
-        return rate == self.bytes_per_second or self._credit > 0
+            await self._repair.write_down(self._position, self.schedule.encode())
+        # An idle task's steps are too rare for a high rate.
+        return self._credit > 0 or rate * self.idle_s >= STEP_BYTES / 4
+
+    def _start_if_due(self) -> bool:
+        """Update the schedule, and start a pass if one is due. Return True if one is running."""
+        schedule, (files, size) = self.schedule, self.records.totals()
+        schedule.work = (
+            PASS_BYTES + files * FILE_BYTES + max(size, self.records.chunks.bytes_used())
+        )
+        if not schedule.is_running and (self._restarts or schedule.is_due):
+            schedule.begin()
+            self._credited = self._written_down = self.clock.seconds()
+            self._in_pass = 0
+        if self._restarts:
+            self._restarts, self._position = False, START
+        return schedule.is_running
 
     async def _finish(self) -> None:
-        self._under_way = False
+        self.schedule.finish()
         self.passes += 1
-        await self._repair.write_down(self._position)
+        await self._repair.write_down(self._position, self.schedule.encode())
         log.debug("A scrub pass has verified {bytes} bytes", bytes=self._in_pass)
-
-    def _rate(self) -> float:
-        """Return how many bytes to read a second."""
-        # The totals leave out tombstones and copies for others, so a pass may take longer.
-        is_late = self.clock.seconds() >= self._due - (1 - SPREAD) * self.interval
-        if is_late or self.is_hurried():
-            return self.bytes_per_second
-        files, size = self.records.totals()
-        work = PASS_BYTES + files * FILE_BYTES + size
-        return min(self.bytes_per_second, work / (SPREAD * self.interval))
 
     def _cost_of(self, seconds: float, rate: float) -> float:
         """Return how many bytes so much time of the disk counts for."""
-        is_slow = self.records.preloader.is_needed
-        return seconds * rate / SLOW_PART if is_slow else 0.0
+        if rate == inf or not self.records.preloader.is_needed:
+            return 0.0
+        return seconds * rate / (SLOW_PART_BEHIND if self.schedule.is_behind else SLOW_PART)
 
     async def _stretch(self) -> int:
         """Verify what comes next and move on. Return how many bytes that counts for."""

@@ -88,6 +88,7 @@ class Examiner:
         config, runner = self._config, self._background.runner
         reap, listen = self._background.tombstone_collector, config.listen
         open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
+        scrub = self._background.scrub.schedule
         tombstones_wait = self._lasting("tombstones", reap.waits_for)
         copy_counts = self._view.copy_counts()
         return attrs.evolve(
@@ -110,6 +111,7 @@ class Examiner:
             copies_most=max(copy_counts, default=0),
             tombstones=reap.pending() if tombstones_wait else 0,
             tombstones_wait=tombstones_wait,
+            late_scrub_age_s=scrub.age() if scrub.is_late() else 0.0,
             log_fault=write_error(),
             flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
             releases=self._releases(),

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from twisted.internet.task import deferLater
+from twisted.internet.task import Clock, deferLater
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.repair import scrub as scrub_module
 from dynamo.kernel.repair.scrub import SLOW_PART, Scrubber
+from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.preloader import Preloader
 from tests.support.cluster import SCRUB_BYTES_PER_S, SCRUB_INTERVAL_S, TestCluster, body_of
@@ -144,11 +145,11 @@ def test_a_pass_ends_in_time_although_the_node_keeps_much_for_others() -> None:
     assert cluster.clock.seconds() - began < 0.75 * SCRUB_INTERVAL_S
 
 
-def test_a_hurried_scrub_keeps_to_its_highest_rate() -> None:
+def test_a_scrub_keeps_to_its_rate_limit_even_if_that_makes_it_late() -> None:
     """The rate is a megabyte a second, however often it takes a step."""
     cluster = filled()
     scrub = scrub_of(cluster)
-    scrub.is_hurried = lambda: True
+    scrub.schedule.interval = 1.0
     began = cluster.clock.seconds()
     while scrub.passes < 1:
         cluster.run(scrub.step())
@@ -185,7 +186,7 @@ def test_the_scrub_does_not_catch_up_after_a_pause() -> None:
     """A node that was stopped for an hour must not verify an hour's data at once."""
     cluster = filled()
     scrub = scrub_of(cluster)
-    scrub.is_hurried = lambda: True
+    scrub.schedule.interval = 1.0
     assert cluster.run(scrub.step())
     cluster.pass_time(SCRUB_INTERVAL_S / 2)
     before = scrub.bytes_read
@@ -300,3 +301,36 @@ def test_a_step_of_the_scrub_reads_a_limited_number_of_rows(
     cluster.scrub("n1")
     assert sum(seen) == 52
     assert max(seen) == 7
+
+
+def test_a_hurried_scrub_has_no_rate_limit() -> None:
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    scrub.schedule.rate_max, scrub.is_hurried = 1, lambda: True
+    assert not all(cluster.run(scrub.step()) for _ in range(5))
+    assert scrub.passes == 1
+
+
+@pytest.mark.parametrize(("size", "days"), [(1e9, 1), (3.6e12, 10), (11.2e12, 30), (60e12, 30)])
+def test_the_default_rate_covers_any_disk_in_half_of_its_period(size: float, days: int) -> None:
+    clock = Clock()
+    schedule = ScrubSchedule(clock, clock.seconds, None, None, int(size))
+    schedule.begin()
+    assert round(schedule.period / 86400) == days
+    assert schedule.rate() * schedule.period / 2 == pytest.approx(size)
+
+
+def test_a_restart_neither_starts_a_pass_nor_hides_a_late_one() -> None:
+    cluster = filled(1)
+    cluster.scrub("n1")
+    scrub = cluster.restart("n1").background.scrub
+    cluster.run(scrub.step())
+    assert not scrub.schedule.is_running
+    scrub.schedule.rate_max = 1
+    for is_late in (False, True):
+        cluster.pass_time(SCRUB_INTERVAL_S + 100)
+        cluster.run(scrub.step())
+        assert scrub.schedule.is_late() == scrub.is_restoring() == is_late
+    assert cluster.restart("n1").background.scrub.schedule.is_late()
+    cluster.scrub("n1")
+    assert not scrub_of(cluster).schedule.is_late()

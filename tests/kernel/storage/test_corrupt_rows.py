@@ -416,7 +416,7 @@ def test_the_position_of_the_scrub_survives_a_restart() -> None:
     """If the stored position is corrupt, the scrub starts again from the beginning."""
     disk = Disk()
     assert scrub_position(disk.engine.view()) == ScrubPosition()
-    now(RowRepair(disk.records).write_down(ScrubPosition(2, BUCKET_ID, b"k")))
+    now(RowRepair(disk.records).write_down(ScrubPosition(2, BUCKET_ID, b"k"), b""))
     assert scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
     damage(disk, "meta", b"scrubbing")
     assert scrub_position(disk.engine.view()) == ScrubPosition()

@@ -34,6 +34,9 @@ from dynamo.kernel.storage.row_summaries import needs_outline
 SCRUBBING = b"scrubbing"
 """The row of `meta` with the position of the scrub."""
 
+SCRUB_SCHEDULE = SCRUBBING + b" times"
+"""The row of `meta` with the schedule of the scrub."""
+
 
 def scrub_position(view: View) -> ScrubPosition:
     try:
@@ -163,9 +166,9 @@ class RowRepair:
 
         return self.records.submit(job, frees_space=True)
 
-    def write_down(self, position: ScrubPosition) -> Deferred[None]:
-        data = SCRUB_POSITION.encode(position)
-        return self.records.submit(
-            lambda txn, effects: write_fact(txn, SCRUBBING, data),
-            frees_space=True,
-        )
+    def write_down(self, position: ScrubPosition, schedule: bytes) -> Deferred[None]:
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            write_fact(txn, SCRUBBING, SCRUB_POSITION.encode(position))
+            write_fact(txn, SCRUB_SCHEDULE, schedule)
+
+        return self.records.submit(job, frees_space=True)

@@ -16,7 +16,7 @@ from dynamo.ops.problems.rules.host_rules import look_at_log, process_problems, 
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
-from dynamo.text.phrases import spoken_count, spoken_names
+from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
 
 GONE_FOR_GOOD_S = 3600.0
 """If a member is down for more seconds than this, it probably needs help to come back."""
@@ -291,6 +291,24 @@ def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
     if seen.change_waits:
         says = f"The change of the ring waits. {' '.join(seen.change_waits)}"
         yield Problem("change_waits", "note", seen.name, says, "Files are served as before.")
+    if seen.late_scrub_age_s:
+        yield Problem(
+            "scrub_late",
+            "warn",
+            seen.name,
+            f"The scrub of {seen.name} is late: no pass has completed for "
+            f"{spoken_time(seen.late_scrub_age_s)}.",
+            "Corruption of rarely read files may go undetected.",
+            (
+                Remedy(
+                    "Run a pass at full speed.", seen.ask("/v1/background/scrub/hurry", " -X POST")
+                ),
+                Remedy(
+                    "If it recurs, raise or unset repair.scrub_interval and "
+                    "repair.scrub_bytes_per_second."
+                ),
+            ),
+        )
     if seen.tombstones_wait:
         files = spoken_count(seen.tombstones, "deleted file")
         take = "takes" if seen.tombstones == 1 else "take"

@@ -280,6 +280,9 @@ class Snapshot:
     crowded: Mapping[str, int] = attrs.field(factory=dict)
     """Names of files with many concurrent versions, and how many they have."""
 
+    late_scrub_age_s: float = 0.0
+    """Seconds since the last complete scrub pass if the scrub is late, otherwise 0."""
+
     tombstones: int = 0
     """Number of tombstones that were not purged yet."""
 

@@ -1,0 +1,101 @@
+"""Decides when a scrub pass starts, how fast it reads, and whether it is late.
+
+A pass starts once per period and is paced to finish in half of it. The other half is a reserve for
+client load and downtime. Times are monotonic. The stored schedule uses the wall clock.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from math import inf
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+PERIOD_MIN_S, PERIOD_MAX_S = 86400.0, 30 * 86400.0
+"""The bounds of the automatic period, which grows with the data on the disk."""
+
+BASE_RATE = 8 * 1024 * 1024
+"""Bytes per second that the automatic period aims for."""
+
+SPREAD = 0.5
+"""The fraction of the period over which a pass is spread."""
+
+CATCH_UP = 4
+"""The factor by which a pass speeds up when it is behind schedule."""
+
+GRACE_S = 60.0
+"""Seconds by which a pass may miss its deadline before it is reported."""
+
+_STORED = struct.Struct(">dd?")
+
+
+@attrs.define(eq=False)
+class ScrubSchedule:
+    """The scrub schedule of one disk. `interval` and `rate_max` are None unless configured."""
+
+    clock: IReactorTime
+    wall_clock: Callable[[], float]
+    interval: float | None
+    rate_max: int | None
+    work: int = 0
+    """The estimated bytes of a pass."""
+
+    is_running: bool = False
+    _began: float = -inf
+    _completed: float = -inf
+    """When the last pass ended. Before the first one ends, when that one began."""
+
+    @property
+    def period(self) -> float:
+        """Seconds from the start of one pass to the start of the next."""
+        return self.interval or min(max(self.work / BASE_RATE / SPREAD, PERIOD_MIN_S), PERIOD_MAX_S)
+
+    @property
+    def is_due(self) -> bool:
+        return self.is_running or self._elapsed() >= self.period
+
+    @property
+    def is_behind(self) -> bool:
+        """True if the running pass has used up half of the time until its deadline."""
+        return self.is_running and self._elapsed() >= SPREAD * (self.interval or PERIOD_MAX_S)
+
+    def rate(self) -> float:
+        """Return the bytes per second to read now."""
+        rate = self.work / (SPREAD * self.period)
+        if self._elapsed() >= SPREAD * self.period:  # `work` omits tombstones, for example.
+            rate = max(BASE_RATE, CATCH_UP * rate if self.is_behind else rate)
+        return min(rate, self.rate_max or inf)
+
+    def age(self) -> float:
+        """Return the seconds since the last complete pass, or since the first pass began."""
+        return 0.0 if self._completed == -inf else self.clock.seconds() - self._completed
+
+    def is_late(self) -> bool:
+        """Return True if a pass is unfinished an interval (by default 30 days) after it was due."""
+        allowed = (self.interval or PERIOD_MAX_S) + GRACE_S
+        is_slow = self.is_running and self._elapsed() > allowed
+        return is_slow or self.age() > self.period + allowed
+
+    def begin(self) -> None:
+        self.is_running, self._began = True, self.clock.seconds()
+        if self._completed == -inf:
+            self._completed = self._began
+
+    def finish(self) -> None:
+        self.is_running, self._completed = False, self.clock.seconds()
+
+    def encode(self) -> bytes:
+        offset = self.wall_clock() - self.clock.seconds()
+        return _STORED.pack(self._began + offset, self._completed + offset, self.is_running)
+
+    def restore(self, stored: bytes) -> None:
+        """Continue a stored schedule, if any. Times in the future count as now."""
+        if len(stored) == _STORED.size:
+            *times, self.is_running = _STORED.unpack(stored)
+            now, wall = self.clock.seconds(), self.wall_clock()
+            self._began, self._completed = (now - max(wall - each, 0.0) for each in times)
+
+    def _elapsed(self) -> float:
+        return self.clock.seconds() - self._began
