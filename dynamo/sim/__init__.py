@@ -1,9 +1,15 @@
-"""A simulator that runs a whole cluster in one process, with simulated time, network and disks.
+"""A deterministic simulator: a whole cluster in one process, with virtual time, network and disks.
 
-The nodes run the same code as in production. They only get a simulated reactor, clock and disk, and
-random numbers from the seed (`dynamo.node.makeNode`). The seed decides everything that happens, so
-each run can be repeated exactly.
+Nodes run the production code with an injected reactor, clock, disk and random generator, so a seed
+replays exactly. Run `python -m dynamo.sim --seeds 100`, or `--seed 7 --trace` to see every event.
 
-`python -m dynamo.sim --seeds 100` runs a hundred seeds and checks the invariants of the store.
-`python -m dynamo.sim --seed 7 --trace` runs one seed and prints every event.
+    run      generates and executes the plan for a seed; start here
+    world    simulated machines, network, disks and clocks
+    clients  workload generation and execution
+    faults   fault injection
+    oracle   invariant checks
+    shrink   minimizes a failing plan
+    shell    an interactive cluster
+
+`operator`, `mirrors` and `undelete` are specialized simulations.
 """

@@ -1,4 +1,4 @@
-"""Runs seeds in the simulator, prints the events of one, or makes a failing one smaller."""
+"""Run simulations, trace a single seed, or minimize a failing one."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RUNS = {
     "--codes": (running.plan_with_codes, running.run_seed_with_codes),
     "--operator": (operator_plan.draw, running.run_seed_with_operator),
 }
-"""For each option that chooses a kind of run, the functions that draw and run a seed."""
+"""The plan generator and the runner for each mode flag."""
 
 
 class _Parser(argparse.ArgumentParser):
@@ -37,7 +37,6 @@ class _Parser(argparse.ArgumentParser):
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run what the command line asks for. Return the exit status."""
     parser = _arguments()
     given = parser.parse_args(arguments)
     asked = [given.seeds, given.seed, given.plan, given.shrink or None]

@@ -1,7 +1,6 @@
-"""Reads the logs of the simulated nodes, and puts them into the trace instead of printing them.
+"""Captures the simulated nodes' logs into the trace.
 
-A traceback, an unhandled error or a critical line counts as a violation. The only exception is a
-node that says that it cannot start.
+Tracebacks, unhandled errors and critical messages are violations, except for a refusal to start.
 """
 
 from __future__ import annotations
@@ -30,25 +29,25 @@ from dynamo.sim.world.world import World
 INVARIANT = "log"
 TRACEBACK_LINES = 6
 _REFUSALS = ("cannot start",)
-"""Texts that a critical line may contain. A node whose disk is broken may refuse to start."""
+"""Tolerated critical messages. A node with a broken disk may refuse to start."""
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 
 
 def silence() -> None:
-    """Keep the log of this process off the screen. Call this once for each process."""
+    """Suppress console logging. Call once per process."""
     globalLogBeginner.beginLoggingTo([LogPublisher()], redirectStandardIO=False)
     sys.unraisablehook = _tell_unraisable
 
 
 def _tell_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
-    """Leave out a download of a dead process that Python cannot close, because it still waits."""
+    """Report unraisable errors, except from finalizing a killed node's suspended downloads."""
     if "asynchronous generator is already running" not in str(unraisable.exc_value):
         sys.__unraisablehook__(unraisable)
 
 
 @contextmanager
 def watching_logs(world: World, tally: Tally) -> Iterator[None]:
-    """Read every log event of this process while the context is open."""
+    """Trace and check all log events while the context is active."""
 
     @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
@@ -73,8 +72,7 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
 
 
 def _told(event: LogEvent) -> str:
-    """Return the message of an event on one line. If there is a failure, its type and its last
-    stack frames follow."""
+    """Format a log event on one line, including any exception and its innermost frames."""
     text = formatEvent(event)
     failure = event.get("log_failure")
     if failure is not None:

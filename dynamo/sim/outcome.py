@@ -29,11 +29,10 @@ class Outcome:
     tally: Tally
 
     excused: Counter[str]
-    """Losses that did not count as violations, by reason. No system could have prevented them, or
-    they are a known limit."""
+    """Anomalies exempted as unavoidable or as known limitations, counted by reason."""
 
     settled_after: float
-    """Time from the end of the last fault until the cluster had settled."""
+    """Time from the end of the last fault until convergence."""
 
     digest: str = ""
     """The SHA-256 of the trace, or "" without a trace."""

@@ -1,8 +1,4 @@
-"""The output of the simulator: the report on all seeds, and the progress while they run.
-
-The report has a line for each invariant and each kind of fault, the totals, and a command to repeat
-each failure. The progress bar needs a terminal and the package tqdm (the extra `sim`).
-"""
+"""The simulator's summary report and progress bar. The bar requires tqdm (the `sim` extra)."""
 
 from __future__ import annotations
 
@@ -20,10 +16,10 @@ from dynamo.sim.seed_workers import Crash
 from dynamo.sim.world.tally import Tally, Violation
 
 ENOUGH_SEEDS = 100
-"""With so many seeds, every invariant and every kind of fault must have been tested."""
+"""A batch of at least this many seeds must exercise every invariant and fault type."""
 
 SHOWN_MAX = 5
-"""Violations that are printed for one seed."""
+"""Maximum number of violations printed per seed."""
 
 OPERATOR = "--operator"
 
@@ -31,7 +27,7 @@ REPLAY = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
 class Report:
-    """The sum of the outcomes of many seeds. `flag` is the option that chose their plans."""
+    """Aggregates the outcomes of many seeds. `flag` is the mode option, such as `--retries`."""
 
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
@@ -41,11 +37,10 @@ class Report:
         self.injected: Counter[str] = Counter()
         """Number of faults, by kind."""
         self.failing: dict[int, tuple[Violation, ...]] = {}
-        """The violations of each seed that has some."""
         self.crashes: dict[int, str] = {}
-        """Error texts of the seeds whose run did not end."""
+        """Error messages of the seeds that crashed or hung."""
         self.excused: Counter[str] = Counter()
-        """Losses that do not count as violations, by reason (`Outcome.excused`)."""
+        """See `Outcome.excused`."""
         self._operations = 0
         self._virtual = 0.0
         self._node_seconds = 0.0
@@ -74,7 +69,7 @@ class Report:
 
     @property
     def untested(self) -> bool:
-        """True if something was never tested, although there were enough seeds."""
+        """True if an invariant or fault type was never exercised, despite enough seeds."""
         return self.seeds >= ENOUGH_SEEDS and self._flag in ("", OPERATOR) and bool(self.never())
 
     def never(self) -> list[str]:
@@ -111,7 +106,7 @@ class Report:
 
 
 def failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
-    """Yield the violations of one seed, and the command that repeats it."""
+    """Yield a seed's violations and its replay command."""
     yield f"seed {seed} violates {', '.join(dict.fromkeys(v.invariant for v in violations))}"
     for violation in violations[:SHOWN_MAX]:
         about = INVARIANTS.get(violation.invariant)
@@ -162,7 +157,7 @@ except ImportError:
 
 
 class SeedProgress:
-    """The progress on standard error: a bar if possible, and the seeds that failed."""
+    """Reports progress and failed seeds on standard error."""
 
     def __init__(self, total: int) -> None:
         shown = tqdm is not None and sys.stderr.isatty()
@@ -170,8 +165,7 @@ class SeedProgress:
         self._failed = 0
 
     def step(self, seed: int, *, failed: bool) -> None:
-        """Count a seed. Print its number at once if it failed."""
-        # A run of many seeds takes half an hour, and the failure can be examined meanwhile.
+        """Count a seed. Print a failure immediately, so it can be examined during a long batch."""
         if failed:
             self._failed += 1
             told = f"seed {seed} failed"

@@ -1,7 +1,6 @@
-"""A simulated run: it draws a plan from a seed, carries it out and returns the outcome.
+"""Generates a plan of client operations and faults from a seed, and executes it.
 
-The plan has all requests of clients and all faults. After them, everything is repaired, and the
-oracle checks the state of the cluster (`dynamo.sim.oracle`).
+Afterwards, all faults are healed and `dynamo.sim.oracle` runs its final checks.
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import S3_PORT, World
 
 READY_S = 60.0
-"""Longest time in seconds until a new cluster is ready."""
+"""Timeout for a new cluster to become ready."""
 
 SETTLE_S = 120.0
-"""Longest time in seconds after the last fault until all nodes run and all clients are answered."""
+"""Timeout after the last fault for all nodes to restart and all requests to complete."""
 
 LOOK_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
@@ -50,19 +49,20 @@ READS_MEND_SHARE = 0.5
 REBORN_SHARE = 0.15
 PROCESSES_SHARE = 0.25
 DISKS_SHARES = {False: 0.3, True: 0.7}
-"""The share of the runs with processes in which these are disks, by whether the ring changes."""
+"""Fraction of multi-process runs that use one process per disk, keyed by whether the ring
+changes."""
 SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
-"""Runs with several processes on a host have fewer hosts and are shorter, so they cost the same."""
+"""Multi-process runs have fewer hosts and are shorter, to keep their CPU cost the same."""
 CODES_SHARE = 0.12
 SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
-"""For `plan_with_codes`, in the half of the seeds whose hosts have one disk each."""
+"""Cluster sizes (with one disk per host) and durations for erasure coding runs."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7
-"""In runs with changes of the ring: most members at the start, and most machines in all."""
+"""Limits on initial and total hosts in runs with ring changes."""
 
 
 @attrs.frozen
 class _RunStage:
-    """The setting of a run, for which faults and operations are drawn."""
+    """The parameters from which a run's faults and operations are generated."""
 
     seed: int
     names: tuple[str, ...]
@@ -70,18 +70,18 @@ class _RunStage:
     seconds: float
 
     founders: int
-    """Members at the start if the ring changes in this run, or else 0."""
+    """Initial number of members if the ring changes in this run, otherwise 0."""
 
     links: bool
-    """True if only links between nodes fail in this run."""
+    """True if the run has only network faults."""
 
     def dice(self, what: str) -> Random:
-        """Return random numbers for one purpose. They do not depend on what is drawn for others."""
+        """Return an independent random generator, derived from the seed and the label `what`."""
         return Random(f"{self.seed}:{what}")
 
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
-    """Return the plan of a seed. If `size` or `seconds` is 0, the seed decides it too."""
+    """Generate the default plan for a seed. A `size` or `seconds` of 0 is chosen randomly."""
     if has_processes(seed):
         drawn = _plan_for_processes(seed, size, seconds, with_disks=has_disks(seed))
     else:
@@ -91,7 +91,7 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
 
 
 def plan_with_codes(seed: int) -> Plan:
-    """Return another plan of a seed, with erasure codes. In half of them, hosts have disks."""
+    """Generate a plan with erasure coding. Half of these plans have multi-disk hosts."""
     rng = Random(f"{seed}:codes")
     seconds = round(rng.uniform(*SECONDS_WITH_CODES), 3)
     if rng.random() < 0.5:
@@ -102,7 +102,7 @@ def plan_with_codes(seed: int) -> Plan:
 
 
 def plan_with_retries(seed: int) -> Plan:
-    """Return another plan of a seed, which is full of retries (`dynamo.sim.clients.retries`)."""
+    """Generate a retry-heavy plan (`dynamo.sim.clients.retries`)."""
     return _with_readers(retries.draw(seed, links=hints_alone(seed)))
 
 
@@ -151,7 +151,7 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         drawn += tuple(asleep.faults)
         operations += tuple(asleep.operations)
     if has_races(seed):
-        # The machines that are no founders are off for most of the run.
+        # Favor the initial members, since the other machines are off for most of the run.
         entries = names + 3 * names[:founders]
         races = Races(stage.dice("races"), entries, stage.clients, _next_number(operations))
         races.draw(drawn, seconds, links=stage.links)
@@ -204,10 +204,7 @@ def _faults(stage: _RunStage, scenes: Script | None) -> tuple[PlannedFault, ...]
 def _operations(
     stage: _RunStage, scenes: Script | None, drawn: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
-    """Return all requests of the clients in order of time.
-
-    Besides the usual ones, some are drawn to match certain faults or the run's special situation.
-    """
+    """Generate the random workload and the operations that target faults, sorted by time."""
     names, clients, seconds = stage.names, stage.clients, stage.seconds
     found = workload.draw(
         stage.dice("operations"),
@@ -225,12 +222,12 @@ def _operations(
     if stage.dice("reborn").random() < REBORN_SHARE:
         dice, first = stage.dice("lives"), _next_number(found)
         found += workload.lives(dice, names=names, clients=clients, seconds=seconds, first=first)
-    # What is drawn around a late fault must not fall into the checks at rest.
+    # Drop operations that would overlap the final checks.
     return in_order(found, seconds)
 
 
 def _amid(stage: _RunStage, drawn: tuple[PlannedFault, ...]) -> tuple[PlannedFault, ...]:
-    """Return changes of the ring, together with all, half or none of the faults in `drawn`."""
+    """Generate ring changes, and merge in all, half or none of the faults in `drawn`."""
     rng = stage.dice("changes")
     kept = tuple([fault for fault in drawn if rng.random() < 0.5])
     drawn = rng.choice((drawn, kept, kept, ()))
@@ -247,7 +244,7 @@ def changes(seed: int) -> bool:
 
 def has_processes(seed: int) -> bool:
     """Return whether hosts have several processes in this run."""
-    # With this number, no seed that is known to find a mutant of single processes is among them.
+    # This salt leaves unchanged the single-process seeds that mutation tests rely on.
     return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
 
 
@@ -257,8 +254,8 @@ def has_disks(seed: int) -> bool:
 
 
 def has_codes(seed: int) -> bool:
-    """Return whether buckets have erasure codes in the usual run of this seed."""
-    # With this number, no seed that a test or a mutant names is among them.
+    """Return whether this seed's default plan uses erasure coding."""
+    # This salt leaves unchanged the seeds that tests and mutants rely on.
     return Random(f"{seed}:codes:585").random() < CODES_SHARE
 
 
@@ -268,17 +265,17 @@ def has_races(seed: int) -> bool:
 
 
 def hints_alone(seed: int) -> bool:
-    """Return whether this run has no anti-entropy, which would hide a hint that was forgotten.
+    """Return whether this run disables anti-entropy, which would mask lost hints.
 
-    Such a run only has faults of links. If a node crashes, a copy may need anti-entropy.
+    Such runs have only network faults, since recovery from a crash may require anti-entropy.
     """
     return Random(f"{seed}:repair").random() < HINTS_ALONE_SHARE
 
 
 def reads_mend(seed: int) -> bool:
-    """Return whether the final checks of this run test read repair.
+    """Return whether the final checks test read repair rather than anti-entropy.
 
-    The other runs test anti-entropy. There, earlier reads could hide that it repaired nothing.
+    Each mechanism would mask a failure of the other.
     """
     share = Random(f"{seed}:reads mend").random()
     return share < READS_MEND_SHARE and not hints_alone(seed)
@@ -291,7 +288,7 @@ def settings(seed: int) -> dict[str, dict[str, Any]]:
     partitions = scenarios.PARTITIONS.get(scenarios.situation(seed, changes(seed)), partitions)
     return {
         "cluster": {"partitions": partitions},
-        # The profile "wan" notices a repaired network later than the oracle expects.
+        # The "wan" profile detects a healed partition later than the oracle expects.
         "gossip": {"profile": rng.choice(("lan", "lan", "lan", "local"))},
         "limits": {
             "request_timeout": 5.0,
@@ -309,7 +306,7 @@ def settings(seed: int) -> dict[str, dict[str, Any]]:
 def run(
     plan: Plan, *, traced: bool = False, write: Callable[[str], object] | None = None
 ) -> Outcome:
-    """Carry out a plan. With `traced`, each line of the trace goes to `write`."""
+    """Execute a plan. If `traced`, pass each trace line to `write`."""
     cpu = time.process_time()
     # Twisted reports an unhandled error when its Deferred is collected. That must not depend on
     # earlier runs in this process, so garbage is only collected before and after a run.

@@ -1,7 +1,4 @@
-"""Runs seeds in several child processes.
-
-The parent sends each child one seed at a time. So it knows the seed if a child crashes or hangs.
-"""
+"""Runs seeds in worker processes, one at a time, so a crash or hang is attributed to its seed."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from typing import Any
 import attrs
 
 SEED_S = 300.0
-"""If a run takes longer than this in real time, it counts as hanging."""
+"""Wall-clock timeout per seed."""
 
 _BEGUN = "begun"
 _spawn = multiprocessing.get_context("spawn")
@@ -34,8 +31,7 @@ class Crash:
 
 
 Work = Callable[[int], Any]
-"""The function that a child calls for each seed. It must be at the top of a module, because the
-child imports it."""
+"""The function that workers call for each seed. It must be importable, so module-level."""
 
 
 @attrs.define(eq=False)
@@ -44,7 +40,7 @@ class _Child:
     pipe: Connection
     seed: int = 0
     since: float = float("inf")
-    """Time when the child began with its seed, in real time."""
+    """Real time at which the worker started its current seed."""
 
 
 def over_seeds(
@@ -55,10 +51,9 @@ def over_seeds(
     *,
     limit: float = SEED_S,
 ) -> Iterator[Any]:
-    """Yield the result of `work(seed)` or a `Crash` for each seed, as soon as there is one.
+    """Run `work(seed)` in `jobs` processes, and yield each result or `Crash` as it completes.
 
-    `jobs` is the number of processes. Each child calls `begin()` before its first seed. `limit` is
-    the longest time in seconds for one seed.
+    Each worker calls `begin()` first. `limit` is the timeout per seed, in seconds.
     """
     left = iter(seeds)
     children: list[_Child] = []
@@ -88,8 +83,7 @@ def over_seeds(
 
 
 def _hire(work: Work, begin: Callable[[], object], left: Iterator[int]) -> list[_Child]:
-    """Start a child with its first seed. Return it in a list, or an empty list if no seed is
-    left."""
+    """Start a worker on the next seed. Return it in a list, which is empty if no seed is left."""
     seed = next(left, None)
     if seed is None:
         return []
@@ -105,13 +99,11 @@ def _hire(work: Work, begin: Callable[[], object], left: Iterator[int]) -> list[
 
 @contextmanager
 def _interrupts_held_back() -> Iterator[None]:
-    """Let Ctrl-C wait until the end of the `with` block.
+    """Block SIGINT for the duration of the context.
 
-    Ctrl-C reaches all processes of the group. A child that begins in the block holds it back as
-    well, until the child can ignore it. Otherwise a child that still imports its modules would
-    print a traceback.
+    Workers inherit the signal mask, so Ctrl-C during their imports prints no traceback.
     """
-    resource_tracker.ensure_running()  # The start of this process would let Ctrl-C through again.
+    resource_tracker.ensure_running()  # Starting the tracker later would unblock SIGINT.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         yield
@@ -148,7 +140,7 @@ def _live(pipe: Connection, work: Work, begin: Callable[[], object]) -> None:
     # The parent stops its children itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     begin()
-    gc.freeze()  # Each run collects garbage twice, and need not look at the modules for that.
+    gc.freeze()  # Exclude module objects from the two collections in each run.
     while True:
         try:
             seed = pipe.recv()

@@ -1,4 +1,4 @@
-"""A simulated cluster at the Python prompt, the quickest way to see how the store behaves.
+"""An interactive simulated cluster, for exploring the store's behavior.
 
     $ python -i -m dynamo.sim.shell
     >>> cluster = Cluster(3)
@@ -8,9 +8,8 @@
     >>> cluster.start("n2"); cluster.run(10)
     >>> cluster.get("greeting", at="n2")
 
-The nodes run the real code, on simulated machines, disks and networks. Time is virtual and passes
-only during a call, so nothing happens while you think. The same calls with the same seed give the
-same answers. `help(Cluster)` lists all calls.
+Nodes run the production code on simulated machines. Virtual time advances only during a call, and
+the same calls with the same seed give the same results. See `help(Cluster)`.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ from dynamo.sim.world.world import World
 BUCKET = "b"
 """The bucket that all calls use."""
 PATIENCE_S = 15.0
-"""Seconds for which a call waits for an answer."""
+"""Request timeout."""
 START_S = 10.0
-"""Seconds that a new cluster may take until its bucket can be created."""
+"""Timeout for cluster startup."""
 
 
 @attrs.frozen
@@ -42,31 +41,28 @@ class Found:
     """The result of a read."""
 
     siblings: list[bytes]
-    """The body of each version that no other version replaces. There are several after concurrent
-    writes, and none if the key has no file."""
+    """The body of each sibling: several after concurrent writes, none if the key is absent."""
 
     context: str = attrs.field(repr=False)
-    """The context of these versions. A write with this context replaces exactly them."""
+    """The causal context. A write that carries it supersedes exactly these siblings."""
 
     replicas: str
     """The nodes that answered the read."""
 
 
 class RequestFailed(Exception):
-    """A node answered with an error, or did not answer. The text says which."""
+    """A request returned an error or got no response."""
 
 
 class Cluster:
-    """A running cluster of `size` nodes with one bucket. The nodes are called n1, n2 and so on.
+    """A running cluster of `size` nodes, named n1, n2 and so on, with one bucket.
 
-    `seed` determines everything that happens by chance. `settings` are added to the configuration
-    of each node, by section, as in `conf/node.yaml`:
+    `seed` determines all randomness. `settings` are configuration sections, as in `conf/node.yaml`:
 
         Cluster(3, replication={"n": 2})
 
-    With `processes`, each node is a host with so many members: n1, n1/2 and so on. It may also
-    give the number by host. The faults take the name of a host for all its processes, and "n1/1"
-    for the first one alone.
+    `processes` sets the number of processes (n1, n1/2, ...) for all hosts, or by host name. In
+    fault methods, "n1" means the whole host, and "n1/1" only its primary process.
     """
 
     def __init__(
@@ -96,27 +92,22 @@ class Cluster:
         """Virtual seconds since the cluster was created."""
         return self.world.elapsed()
 
-    # Requests of a client.
+    # Client requests.
 
     def put(
         self, key: str, body: str | bytes, *, at: str = "", context: str = "", **options: Any
     ) -> None:
-        """Store a file.
+        """Store a file. Raise `RequestFailed` on error.
 
-        `at` is the node that receives the request. By default it is the first running node. With
-        the `context` of a read, the write replaces exactly the versions of that read. Without a
-        context, it replaces all versions that the storing node knows. `options` are added to the
-        query string, such as `w=1` or `quorum="strict"`. Raises `RequestFailed`.
+        `at` is the coordinator, by default the first running node. With a read's `context`, the
+        write supersedes exactly that read's siblings; without one, all that the storing node knows.
+        `options` are query parameters, such as `w=1` or `quorum="strict"`.
         """
         content = body.encode() if isinstance(body, str) else body
         self._ask(at, self._on(b"PUT", key, options, context, content))
 
     def delete(self, key: str, *, at: str = "", context: str = "", **options: Any) -> None:
-        """Delete the versions that `context` covers.
-
-        Without a context, delete all versions that the storing node knows. The other arguments are
-        those of `put`.
-        """
+        """Delete the siblings that `context` covers, or all known ones. Arguments as for `put`."""
         self._ask(at, self._on(b"DELETE", key, options, context))
 
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
@@ -131,26 +122,25 @@ class Cluster:
         return Found(siblings, answer.context, answer.header(b"x-dynamo-replicas"))
 
     def ask(self, path: str, *, at: str = "", method: str = "GET") -> Any:
-        """Return the JSON that a node answers at a path, for example `/v1/cluster`."""
+        """Request a path such as `/v1/cluster`, and return the decoded JSON."""
         request = request_bytes(method.encode(), path.encode(), [])
         return msgspec.json.decode(self._ask(at, request).body)
 
     # Faults and time.
 
     def kill(self, name: str) -> None:
-        """End a node's process, as `kill -9` does."""
+        """Kill a node, as with SIGKILL."""
         for member in self._members(name, running=True):
             self.world.kill(member)
 
     def stop(self, name: str) -> None:
-        """Ask a node to stop, as SIGTERM does. Wait until it has stopped, for 60 virtual seconds
-        at most."""
+        """Stop a node gracefully, as with SIGTERM, waiting up to 60 virtual seconds."""
         stops = [self.world.stop(member) for member in self._members(name, running=True)]
         end = self.world.schedule.now + 60
         self.world.schedule.run_while(lambda: not all(stop.called for stop in stops), end)
 
     def start(self, name: str) -> None:
-        """Start a node that is down. It still has the data on its disk."""
+        """Restart a node with its existing data."""
         for member in self._members(name, running=False):
             self.world.start(member)
 
@@ -160,27 +150,26 @@ class Cluster:
             self.world.hosts[member].machine.pause()
 
     def resume(self, name: str) -> None:
-        """Let a paused process go on."""
+        """Resume a paused node."""
         for member in self._members(name):
             self.world.hosts[member].machine.resume()
 
     def cut(self, *names: str) -> None:
-        """Cut the links between these nodes and all others. Clients still reach every node."""
+        """Partition these nodes from all others. Clients can still reach every node."""
         for path in self._paths(names):
             path.cut = True
 
     def heal(self, *names: str) -> None:
-        """Repair the links between these nodes and all others. Without names, repair all links."""
+        """Heal the network partition of these nodes, or of all nodes if none is given."""
         for path in self._paths(names or self.world.names):
             self.world.network.open(path)
 
     def run(self, seconds: float) -> None:
-        """Let virtual time pass."""
+        """Advance virtual time."""
         self.world.run_for(seconds)
 
     def trace(self, on: bool = True) -> None:
-        """Print everything that the nodes send, receive and log from now on, or stop printing
-        it."""
+        """Turn printing of all network traffic and logs on or off."""
         self._shown = self.world.trace.on = on
 
     # Internals.
@@ -190,8 +179,7 @@ class Cluster:
             print(line.rstrip("\n"))
 
     def _members(self, name: str, running: bool | None = None) -> list[str]:
-        """Return the processes that a name stands for. `running` keeps only those that run, or
-        only those that do not."""
+        """Expand a host or process name to process names, optionally filtered by `running`."""
         world = self.world
         names = world.processes_of(name) if is_first(name) else [name.removesuffix("/1")]
         return [n for n in names if running in (None, world.hosts[n].node is not None)]

@@ -1,11 +1,8 @@
-"""Makes a failing plan smaller, so that a person can understand the failure.
+"""Minimizes a failing plan by delta debugging (Zeller & Hildebrandt, IEEE TSE 2002).
 
-This is delta debugging (Zeller & Hildebrandt, "Simplifying and isolating failure-inducing input",
-IEEE TSE 2002). It removes faults, then operations, and then shortens the rest, as long as the plan
-still fails. It repeats this until nothing more can be removed or no more runs are allowed.
-
-The result need not be the smallest failing plan. Each removal also changes the random behaviour of
-the network, so a failure may vanish by chance.
+It repeatedly removes faults and operations and shortens durations while the plan still fails,
+within a budget of runs. The result may not be minimal: each removal also changes the network's
+random behavior, which can hide the failure.
 """
 
 from __future__ import annotations
@@ -25,11 +22,11 @@ TAIL_S = 2.0
 """Seconds that a shortened plan lasts after its last event."""
 
 BRIEF_S = 0.05
-"""Shortest duration of a fault in seconds, below which it is not halved."""
+"""Fault durations are not halved below this value."""
 
 
 class Spent(Exception):
-    """The end of the search, because no more runs are allowed."""
+    """The shrinker's budget of runs or time is exhausted."""
 
 
 class Shrinker:
@@ -102,10 +99,7 @@ class Shrinker:
 
 
 def subsets(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Iterator[Sequence[T]]:
-    """Yield smaller and smaller parts of `items` that still fail (the algorithm ddmin).
-
-    The last part is 1-minimal: it does not fail without any single one of its items.
-    """
+    """Yield shrinking subsets of `items` that still fail (ddmin). The last one is 1-minimal."""
     items, parts = list(items), 1
     while items:
         size = -(-len(items) // parts)
@@ -122,17 +116,16 @@ def subsets(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Iterato
 
 
 def to_json(plan: Plan) -> bytes:
-    """Return the contents of a plan file."""
     return msgspec.json.format(msgspec.json.encode(plan), indent=1)
 
 
 def from_json(data: bytes) -> Plan:
-    """Return the plan in a file's contents. Raise `ValueError` if it is not a plan."""
+    """Parse a saved plan. Raise `ValueError` if it is invalid."""
     return msgspec.json.decode(data, type=Plan)
 
 
 def in_words(plan: Plan) -> list[str]:
-    """Return a readable list of everything in a plan, in order of time."""
+    """Format a plan as a chronological list of lines."""
     lines = [(fault.at, _fault(fault)) for fault in plan.faults]
     lines += [(operation.at, _operation(operation)) for operation in plan.operations]
     head = f"seed {plan.seed}: {plan.size} nodes, {plan.clients} clients, {plan.seconds:g} s"

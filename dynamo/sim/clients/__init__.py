@@ -1,1 +1,1 @@
-"""The simulated clients: what they plan to do, and how they do it."""
+"""Simulated clients: workload generators, and the code that executes and records operations."""

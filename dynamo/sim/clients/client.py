@@ -1,4 +1,4 @@
-"""A simulated client: it sends requests, checks the bytes of answers, and records what it saw."""
+"""A simulated client that sends requests, verifies response bodies and records the results."""
 
 from __future__ import annotations
 
@@ -15,12 +15,10 @@ from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
 
 PATIENCE_S = 12.0
-"""Seconds for which a client waits for an answer. A node always answers a little earlier."""
+"""Default client timeout; longer than a node's own request timeout."""
 
 
 class SimulatedClient:
-    """A client on a machine of its own."""
-
     def __init__(self, world: World, history: History, number: int) -> None:
         self.number = number
         self.history = history
@@ -38,14 +36,10 @@ class SimulatedClient:
         seconds: float = PATIENCE_S,
         **how: Any,
     ) -> Deferred[Response]:
-        """Send a request to a node (`HttpClient.ask`)."""
         return self._caller.ask(self._world.address(node, port), request, seconds=seconds, **how)
 
     async def request(self, operation: Operation, request: bytes) -> Response:
-        """Send a request of an operation and record its outcome.
-
-        If there is no answer, some operations send the same request again to another node.
-        """
+        """Send a request and record its outcome. On failure, retry on `operation.again` if set."""
         answer = await self._request(operation, request)
         if not operation.again or (answer.status and answer.status < 500):
             return answer
@@ -63,7 +57,7 @@ class SimulatedClient:
         patience = operation.patience or (float(timeout) + 2.0 if timeout else PATIENCE_S)
         ending: Ending = "reset"
         if operation.patience > 0.0:
-            # Without an `Idempotency-Key`, the same request on two connections counts as two.
+            # Only requests with an `Idempotency-Key` may leave the first connection open.
             endings: list[Ending] = (
                 ["close", "reset", "hold"] if operation.again else ["close", "reset"]
             )
@@ -92,7 +86,7 @@ class SimulatedClient:
     async def on_object(
         self, operation: Operation, method: bytes, *headers: tuple[bytes, bytes], **options: str
     ) -> Response:
-        """Send a request without a body for the file of an operation."""
+        """Send a bodyless request for the operation's file."""
         options = operation.options | options
         request = requests.on_object(method, *operation.file, options, list(headers))
         return await self.request(operation, request)
@@ -107,7 +101,7 @@ class SimulatedClient:
         context: str,
         newest: bool = False,
     ) -> ReadRow:
-        """Record which versions a read has shown. Remember their context for later writes."""
+        """Record the result of a read, and save its causal context for later writes."""
         read = ReadRow(
             *operation.file,
             self.number,
@@ -139,9 +133,9 @@ class SimulatedClient:
     def whole(
         self, operation: Operation, answer: Response, etag: str, span: tuple[int, int] | None = None
     ) -> frozenset[str]:
-        """Check the bytes of an answer. Return the id of their version in a set.
+        """Verify a response body, and return a set with the id of the write that it came from.
 
-        `span` has the first and the last byte if only a range was requested.
+        `span` is the inclusive byte range of a range request.
         """
         name = self.named(operation, etag)
         if not name:

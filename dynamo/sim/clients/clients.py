@@ -1,9 +1,7 @@
-"""The simulated clients, which send the requests of the plan and record the answers.
+"""Executes a plan's operations on simulated clients.
 
-Each client has a machine of its own. For each key, it remembers the context that it last read, and
-the versions that came with it. If a write needs a context and the client has none, it reads the key
-first. A client only sends a few requests at once. If it is still waiting for a node, it skips
-further requests to that node.
+Each client has its own machine, and caches the last causal context of each key, reading the key
+first if a write needs one. Operations beyond a client's concurrency limits are skipped.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ class Clients:
         self.readers = [SimulatedReader(world, each, n) for n, each in enumerate(plan.readers)]
 
     def prepare(self) -> None:
-        """Create the buckets. Raise `DynamoError` if that takes too long. Simulated time passes."""
+        """Create the buckets, advancing virtual time. Raise `DynamoError` on timeout."""
         end = self._world.schedule.now + SETUP_S
         used = {operation.bucket for operation in self._plan.operations}
         used |= {reader.bucket for reader in self._plan.readers}
@@ -57,20 +55,19 @@ class Clients:
                 self._set_versioning(name, bucket.versioning)
 
     def _set_versioning(self, bucket: str, state: str) -> None:
-        """Set the versioning of a bucket. Only S3 has a request for that, so ask a coordinator."""
+        """Set a bucket's versioning state directly through a coordinator."""
         coordinator = self._world.node(self._world.names[0]).coordinator
         change = coordinator.change_documents(bucket, lambda _: {VERSIONING: state})
         self._world.schedule.wait(change)
 
     def begin(self) -> None:
-        """Schedule the operations of the plan, which count their time from now."""
+        """Schedule the plan's operations relative to the current time."""
         for operation in self._plan.operations:
             self._world.schedule.callLater(operation.at, self.perform, operation)
         for reader in self.readers:
             reader.begin(self._plan.seconds)
 
     def perform(self, operation: Operation) -> None:
-        """Begin an operation now."""
         self._clients[operation.client % len(self._clients)].perform(operation)
 
     def idle(self) -> bool:
@@ -82,27 +79,27 @@ class Clients:
         return self._clients[0].ask(node, request)
 
     async def ask_anew(self, node: str, request: bytes) -> Response:
-        """Like `ask`, but try again if the connection was from before the node's last start."""
+        """Send an unplanned request, retrying once on a stale keep-alive connection."""
         answer = await self.ask(node, request)
         return await self.ask(node, request) if answer.stale else answer
 
     def answer(self, node: str, request: bytes) -> Response:
-        """Like `ask_anew`, but let simulated time pass until there is an answer."""
+        """Send an unplanned request, and advance virtual time until it completes."""
         return self._world.schedule.wait(self.ask_anew(node, request))
 
     def complete(self, number: int, kind: str, node: str, file: FileId, of: int = 0) -> None:
-        """Carry out an operation that is not in the plan. Simulated time passes."""
+        """Run an unplanned operation to completion, advancing virtual time."""
         self.perform(_unplanned(kind, node, file, number, again=node, of=of))
         schedule = self._world.schedule
         schedule.run_while(lambda: not self.idle(), schedule.now + 60.0)
 
     async def look(self, node: str, file: FileId, options: dict[str, str]) -> ReadRow | Response:
-        """Read all siblings of a key outside the plan. Return the answer if it is an error."""
+        """Read all siblings of a key for the oracle. Return the response if it is an error."""
         operation = _unplanned("get", node, file, options=options)
         return await read_key(self._clients[0], operation, True)
 
     async def list_versions(self, node: str, file: FileId) -> VersionListing | None:
-        """List the versions of a file outside the plan. Return None if that fails twice."""
+        """List a file's versions for the oracle. Return None after two failures."""
         operation = _unplanned("versions", node, file, again=node)
         return await list_versions(self._clients[0], operation)
 
@@ -115,7 +112,7 @@ def _unplanned(kind: str, node: str, file: FileId, number: int = 0, **more: Any)
 
 
 class PlannedClient(SimulatedClient):
-    """A client that begins the operations of the plan."""
+    """A client that executes planned operations, honoring their dependencies."""
 
     def __init__(self, world: World, history: History, number: int) -> None:
         super().__init__(world, history, number)
@@ -123,13 +120,10 @@ class PlannedClient(SimulatedClient):
         """Operations in progress, by node."""
 
         self._next: dict[int, list[Operation]] = {}
-        """Operations that must wait for another one to end, by the number of that other one."""
+        """Blocked operations, by the number of the operation that they wait for."""
 
     def perform(self, operation: Operation) -> None:
-        """Begin an operation, or skip it if this client has too many in progress.
-
-        An operation that must follow another one waits for that one.
-        """
+        """Start an operation once its predecessor is done. Skip it at the concurrency limit."""
         self._next.setdefault(operation.number, [])
         if operation.after in self._next:
             self._next[operation.after].append(operation)

@@ -1,6 +1,6 @@
-"""Adds erasure codes to a plan: they are set early, and then changed and switched off.
+"""Adds operations to a plan that enable, change and disable erasure coding.
 
-Such a run has tiny chunks, so that a file of a kilobyte has several stripes and costs little.
+These runs use tiny chunks, so that files with several stripes are cheap.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dynamo.sim.clients.workload import BUCKETS, CHURN, REBORN
 from dynamo.sim.world.plan import Operation, Plan, Script, in_order
 
 CHUNK_BYTES = 401
-"""Just above the usual small bodies, which stay in their records."""
+"""Just above the size of the workload's small bodies, so that those remain inline."""
 
 LARGE, LARGE_SHARE = (CHUNK_BYTES, 6 * CHUNK_BYTES), 0.25
 AGES_S = (0, 0, 1, 4)
@@ -21,11 +21,11 @@ CODED_SHARE = 0.8
 CHANGES = (0, 0, 1, 2, 4)
 OFF_SHARE = 0.3
 AGAIN = 6
-"""Times that a code is set in a bucket which is deleted and made again."""
+"""Number of scheme changes for buckets that are repeatedly deleted and recreated."""
 
 
 def add(rng: Random, plan: Plan) -> Plan:
-    """Return the plan with more files of several chunks, and with operations that set codes."""
+    """Return the plan with more multi-chunk files, and with erasure coding operations."""
     names = [f"n{number}" for number in range(1, (plan.founders or plan.size) + 1)]
     first = max(operation.number for operation in plan.operations) + 1
     script = Script(rng, names, plan.clients, first)

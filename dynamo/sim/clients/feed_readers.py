@@ -1,4 +1,4 @@
-"""The simulated readers of feeds. Each asks any node for one page after the other."""
+"""Simulated change feed consumers, which request each page from a random node."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from dynamo.sim.world.world import World
 
 READERS = 3
 PAUSES_S = (1.0, 4.0, 4.0, 15.0, 1000.0)
-"""Longest times between two pages. With the last one, a reader is away for most of the run."""
+"""Choices for the maximum polling delay. The last keeps a reader offline for most of the run."""
 
 LIMITS = (2, 5, 1000, 1000)
 FORGETS_SHARE = 0.1
-"""Share of the pages after which a reader dies before it has saved its position."""
+"""Probability that a reader crashes after a page, before saving its position."""
 
 FIRST_MACHINE = 100
 
 
 def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[PlannedReader, ...]:
-    """Return the readers of a run. Buckets with more requests get more of them."""
+    """Generate a run's feed readers, favoring the buckets with the most operations."""
     used = [o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in EXACT]
     return tuple(
         PlannedReader(
@@ -45,7 +45,7 @@ def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[
 
 
 class ToldChange(msgspec.Struct, frozen=True):
-    """A change, as a reader gets it."""
+    """A change feed entry as received by a reader."""
 
     key: str
     order: int
@@ -60,14 +60,12 @@ class _Page(msgspec.Struct):
 
 
 class SimulatedReader:
-    """A reader on a machine of its own."""
-
     def __init__(self, world: World, planned: PlannedReader, number: int) -> None:
         self.world, self.planned, self.number = world, planned, number
         self.reports: list[ToldChange] = []
-        """All changes that the reader has got, in the order of their arrival."""
+        """All received changes, in order of arrival."""
         self.began: float | None = None
-        """Time when the reader got its first position."""
+        """When the reader obtained its first feed position."""
         self.is_busy = False
         self._position = EVERYTHING if planned.wants_all else None
         self._clock = Reactor(world.client_machine(f"r{number + 1}", FIRST_MACHINE + number))
@@ -75,7 +73,7 @@ class SimulatedReader:
         self._rng = Random(f"{world.seed}:reader:{number}")
 
     def begin(self, seconds: float) -> None:
-        """Read for so many seconds from now."""
+        """Follow the feed in the background for `seconds`."""
         self.world.schedule.spawn(self._follow(self._clock.seconds() + seconds))
 
     async def _follow(self, until: float) -> None:
@@ -90,7 +88,7 @@ class SimulatedReader:
     async def read(
         self, node: str, limit: int, wait_s: float = 0, forgets: bool = False
     ) -> bool | Response:
-        """Read a page. Return True if the feed has ended with it, or the answer if it is none."""
+        """Read one page. Return whether it was the last, or the response if it is an error."""
         options = {"limit": str(limit), "wait": str(wait_s)}
         options |= {} if self._position is None else {"after": self._position}
         address = self.world.address(node)
@@ -102,7 +100,7 @@ class SimulatedReader:
             return answer
         page = msgspec.json.decode(answer.body, type=_Page)
         self.reports += page.changes
-        # A reader that forgets its first position would begin anew, and know nothing.
+        # Always save the first position: restarting from "now" would skip changes.
         if self.began is None or not forgets:
             self._position = page.next
         if self.began is None:

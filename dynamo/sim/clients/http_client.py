@@ -1,7 +1,6 @@
-"""The HTTP/1.1 client of the simulated clients.
+"""A minimal keep-alive HTTP/1.1 client for simulations.
 
-It keeps connections open and sends one request at a time over each. It never sends a request again
-by itself, because a request without an answer may have been executed. The caller must know that.
+It never retries by itself: the caller must know that an unanswered request may have been executed.
 """
 
 from __future__ import annotations
@@ -21,49 +20,45 @@ from dynamo.sim.world.reactor import Reactor
 
 LOOK_S = 0.25
 HELD_S = 30.0
-"""Seconds for which a client that went on leaves some connections open."""
+"""How long a timed-out connection stays open in "hold" mode."""
 
 Ending = Literal["reset", "close", "hold"]
-"""The ways for a client to end a connection on which it gets no answer: reset it, close it (FIN),
-or leave it open for `HELD_S` while it goes on elsewhere."""
+"""What to do with a timed-out connection: send RST, send FIN, or leave it open for `HELD_S`."""
 
 IDLE_MAX = 4
-"""Most idle connections that are kept to one node."""
+"""Maximum number of idle connections per node."""
 
 Word = Literal["", "refused", "lost", "timeout"]
 
 
 @attrs.frozen
 class Response:
-    """The outcome of a request: an answer, or the way in which it failed."""
+    """An HTTP response or a transport error."""
 
     status: int
-    """The HTTP status, or 0 without an answer."""
+    """The HTTP status, or 0 without a response."""
 
     headers: dict[bytes, bytes]
-    """The headers by their names in lower case."""
+    """Keyed by lower-case name."""
 
     body: bytes
 
     failed: Word = ""
-    """The reason for a missing answer: "refused" (no process listens), "lost" (the connection
-    broke) or "timeout"."""
+    """The transport error, or "" if a response arrived."""
 
     sent: bool = True
     """True if the node may have received any part of the request."""
 
     stale: bool = False
-    """True if the request was lost on a connection that earlier requests had used. This happens if
-    the node was restarted meanwhile."""
+    """True if the request was lost on a reused connection, typically after a node restart."""
 
     again: bool = False
-    """True if the client had sent the same request before and had no answer."""
+    """True if an earlier, failed attempt may also have reached a node."""
 
     farewell: Farewell | None = None
-    """The end of the connection, if the client gave up."""
+    """The client's disconnect, if it timed out."""
 
     def header(self, name: bytes) -> str:
-        """Return the value of a header, or "" if there is none."""
         return self.headers.get(name, b"").decode("utf-8", "replace")
 
     @property
@@ -78,7 +73,7 @@ class Response:
 def request_bytes(
     method: bytes, target: bytes, headers: list[tuple[bytes, bytes]], body: bytes = b""
 ) -> bytes:
-    """Return a complete request. A `Content-Length` is added if it is needed."""
+    """Serialize an HTTP request, adding `Content-Length` if needed."""
     lines = [method + b" " + target + b" HTTP/1.1\r\nHost: localhost"]
     lines += [name + b": " + value for name, value in headers]
     if body or method in (b"PUT", b"POST"):
@@ -87,7 +82,7 @@ def request_bytes(
 
 
 class HttpClient:
-    """The connections of one client to all nodes."""
+    """One simulated client's connection pool."""
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
@@ -102,10 +97,10 @@ class HttpClient:
         seconds: float,
         ending: Ending = "reset",
     ) -> Deferred[Response]:
-        """Send `request` to the node at `address` (IP address and port). The Deferred never fails.
+        """Send `request` to an (IP, port) address. Errors are returned in the `Response`.
 
-        `head` says that the answer has no body, whatever its `Content-Length`. After `seconds`
-        without an answer the client gives up, and ends the connection as `ending` says.
+        With `head`, no body is expected. After a timeout of `seconds`, `ending` determines how the
+        connection is closed.
         """
         idle = self._idle.setdefault(address, [])
         if idle:
@@ -120,7 +115,7 @@ class HttpClient:
 
 @attrs.define(eq=False)
 class _Asked:
-    """A request, and the Deferred for its answer."""
+    """A pending request and the Deferred for its response."""
 
     request: bytes
     head: bool
@@ -143,7 +138,7 @@ class _Factory(ClientFactory):
 
 
 class _Line(Protocol):
-    """A connection, and the request that it carries at present."""
+    """A client connection with at most one request in flight."""
 
     transport: Any
 
@@ -156,7 +151,6 @@ class _Line(Protocol):
         self._renew()
 
     def connect(self, address: tuple[str, int], seconds: float) -> None:
-        """Begin to connect."""
         self._connector = self._reactor.connectTCP(*address, _Factory(self), seconds + 1.0)
 
     def carry(self, asked: _Asked) -> None:
@@ -166,7 +160,7 @@ class _Line(Protocol):
             self.transport.write(asked.request)
 
     def _answer(self, answer: Response) -> None:
-        """End the request that the connection carries, if there is one."""
+        """Complete the pending request, if any."""
         asked, self._asked = self._asked, None
         if asked is not None:
             if asked.timer.active():
@@ -174,12 +168,12 @@ class _Line(Protocol):
             asked.answer.callback(answer)
 
     def give_up(self) -> None:
-        """End the connection, because the client has waited long enough."""
+        """Time out the pending request and dispose of the connection."""
         assert self._asked is not None
         sent, self._over, ending = self._open, True, self._asked.ending
         farewell = Farewell() if sent else None
         if not self._open:
-            self._connector.stopConnecting()  # This answers with a timeout, too.
+            self._connector.stopConnecting()  # Also completes the request with a timeout.
         elif ending == "hold":
             self._reactor.callLater(HELD_S, self._end, farewell)
         elif ending == "close":
@@ -191,19 +185,19 @@ class _Line(Protocol):
         self._answer(Response(0, {}, b"", "timeout", sent, farewell=farewell))
 
     def _end(self, farewell: Farewell) -> None:
-        """End a connection that the client has left open."""
+        """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
         self._look_for(farewell)
 
     def _look_for(self, farewell: Farewell) -> None:
-        """Record when the end of the connection has reached the node."""
+        """Poll until the disconnect has reached the node, and record the time."""
         if self.transport.out.queue:
             self._reactor.callLater(LOOK_S, self._look_for, farewell)
         else:
             farewell.at = self._reactor.seconds()
 
     def not_made(self, reason: Failure) -> None:
-        """Answer that the connection could not be opened."""
+        """Fail the pending request after a connection error."""
         self._over = True
         refused = reason.check(ConnectionRefusedError) is not None
         self._answer(Response(0, {}, b"", "refused" if refused else "timeout", False))
@@ -246,7 +240,7 @@ class _Line(Protocol):
         self._headers[name.lower()] = value
 
     def on_headers_complete(self) -> None:
-        # The parser only knows this until the end of the message.
+        # The parser resets this flag at the end of the message.
         self._keep = self._parser.should_keep_alive()
         if self._asked is not None and self._asked.head:
             self._complete = True
@@ -265,7 +259,7 @@ class _Line(Protocol):
 
     def _finish(self) -> None:
         if self._asked is None:
-            self._break_off()  # This is an answer without a request.
+            self._break_off()  # Unsolicited response.
             return
         answer = Response(self._parser.get_status_code(), self._headers, b"".join(self._body))
         keep = self._keep and len(self._idle) < IDLE_MAX

@@ -12,10 +12,7 @@ KEY_SHOWN = 40
 
 
 class Observations(Watcher):
-    """A watcher of the history that passes every event on to the watcher `next`.
-
-    It also writes new violations to the trace, right after the event that revealed them.
-    """
+    """Traces each history event, forwards it to `next`, and traces any resulting violations."""
 
     def __init__(self, world: World, tally: Tally, next: Watcher) -> None:
         self.counts: Counter[str] = Counter()
@@ -71,7 +68,7 @@ class Observations(Watcher):
         self._next.held(invariant)
 
     def tell_violations(self) -> None:
-        """Write the violations to the trace that are new since the last call."""
+        """Trace the violations found since the last call."""
         new = self._tally.violations[self._told :]
         self._told += len(new)
         for violation in new:

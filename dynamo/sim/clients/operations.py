@@ -1,5 +1,4 @@
-"""Carries out each kind of operation: it sends the requests, checks the answers and records
-them."""
+"""Implements each client operation: sends its requests, and checks and records the responses."""
 
 from __future__ import annotations
 
@@ -31,16 +30,15 @@ from dynamo.sim.world.plan import Operation
 PAGE = 7
 PAGES_MAX = 50
 DELIMITERS = ("", "", "/", "h", "k")
-"""The delimiters of listings. The letters make small folders, whose files are often all deleted."""
+"""Listing delimiters. The letters yield small common prefixes, whose files are often all
+deleted."""
 
 
 async def read_key(
     client: SimulatedClient, operation: Operation, whole: bool
 ) -> ReadRow | Response:
-    """Read all versions of a key. Return the answer if it is an error.
-
-    With `whole`, also read the bytes of each sibling.
-    """
+    """Read a key's siblings, also fetching their bodies if `whole`. Return the response on
+    error."""
     begun = client.now()
     answer = await client.on_object(operation, b"GET")
     shown: frozenset[str]
@@ -162,7 +160,7 @@ async def _write(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _write_if(client: SimulatedClient, operation: Operation) -> None:
-    """Send a write with a condition. If no client has seen a version to name, create the file."""
+    """Send a conditional write. Use create-if-absent if no client has seen a version yet."""
     if operation.seen:
         await read_key(client, operation, False)
     needs = client.history.last_seen.get(operation.file, "")
@@ -201,16 +199,16 @@ async def _send_write(
             client.wrong("I2", f"{write.id} was stored as {told['etag']}, {where(operation)}")
     if operation.number % 4 or answer.status == 400:
         client.memory.pop(write.file, None)
-    # These answers to a condition hold for all tries of the request.
+    # A failed precondition applies to all attempts of the request.
     is_denied = needs is not None and answer.status in (404, 412)
     outcome = "refused" if is_denied else outcome_of(answer)
     client.history.end(write, client.now(), outcome, answer.status)
 
 
 async def _repeat(client: SimulatedClient, operation: Operation) -> None:
-    """Send an acknowledged write again, as if its answer had been lost (I24).
+    """Resend an acknowledged write, as if its response had been lost (I24).
 
-    With the kind `repeat_late` its file may have forgotten it, and then it is a new try.
+    `repeat_late` is outside the idempotency window, and counts as a new attempt.
     """
     write = client.history.writes.get(f"w{operation.of}")
     if write is None or write.outcome != "acked":
@@ -257,9 +255,9 @@ async def _delete_version(client: SimulatedClient, operation: Operation) -> None
 
 
 async def _conditional(client: SimulatedClient, operation: Operation) -> None:
-    """Send a conditional write to a bucket that takes none. Nodes must answer 501.
+    """Send a conditional write to a bucket that does not support it, expecting 501.
 
-    Its bytes are not in the history, so a node that stores them is found out.
+    The body is not added to the history, so storing it would be detected.
     """
     headers = [(b"If-None-Match", b"*") if operation.number % 2 else (b"If-Match", b'"x"')]
     body = body_of(f"never{operation.number}", min(operation.size, 1000))
@@ -273,10 +271,7 @@ async def _conditional(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
-    """Send a write whose bytes do not match its digest, as if they were damaged on the way.
-
-    Nodes must refuse it.
-    """
+    """Send a write with a wrong Content-MD5, which nodes must reject."""
     body = body_of(f"never{operation.number}", operation.size)
     headers = [(b"Content-MD5", b64encode(bytes(16)))]
     request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
@@ -305,12 +300,12 @@ async def _set_code(client: SimulatedClient, operation: Operation) -> None:
 
 
 def outcome_of(answer: Response) -> Outcome:
-    """Return what a client knows about a write after this answer."""
+    """Classify a write as acknowledged, rejected or indeterminate from its response."""
     if 200 <= answer.status < 300:
         return "acked"
     if not answer.sent:
         return "refused"
-    # If the request was sent twice, an error may refer to the second time only.
+    # After a retry, an error may apply only to the second attempt.
     if not answer.again and (400 <= answer.status < 500 or answer.status == 501):
         return "refused"
     return "unknown"

@@ -1,9 +1,8 @@
-"""Draws races: several clients write and read one file at the same moment, most with a condition.
+"""Generates races: concurrent, mostly conditional operations on one file.
 
-Races take place in buckets whose answers must be linearizable
-(`dynamo.sim.oracle.conditional_writes`). A round of a conditional write lasts a few milliseconds,
-so a fault at a random time would hardly ever meet one. Races therefore begin just before the faults
-of the run, and some bring a fault of their own.
+Races use linearizable buckets (`dynamo.sim.oracle.conditional_writes`). A conditional write takes
+milliseconds, so random faults would rarely hit one. Races are therefore also scheduled just before
+planned faults, and some add their own.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from dynamo.sim.world.plan import PlannedFault, Script
 
 @attrs.frozen
 class ExactBucket:
-    """A bucket that takes conditional writes."""
+    """The settings of a linearizable bucket, which supports conditional writes."""
 
     copies: int
     versioning: Versioning = ""
@@ -35,36 +34,36 @@ EXACT = {
     "versioned": ExactBucket(3, "Enabled"),
     "suspended": ExactBucket(3, "Suspended"),
 }
-"""The buckets of races. A run has those that its plan uses."""
+"""The linearizable buckets. A run creates only those that its plan uses."""
 
 SHARES = (5, 1, 3, 1)
-"""The weight of each of these buckets."""
+"""Selection weights of the linearizable buckets, in order."""
 
 WEIGHTS = {"create_if": 6, "replace_if": 8, "delete_if": 3, "put": 2, "delete": 2, "get": 6}
-"""The kinds of operation in a race. `replace_if` and `delete_if` name the ETag that their client
-reads first (`Operation.seen`), or else the last one that any client has seen."""
+"""Operation weights in a race. `replace_if` and `delete_if` use the last ETag that any client has
+seen, after a fresh read if `Operation.seen`."""
 
 RACES = 24
-"""Races of a run at random times."""
+"""Number of randomly timed races per run."""
 
 RACERS = (2, 6)
 SPREADS_S = (0.001, 0.01, 0.01, 0.1)
-"""Times within which the requests of a race begin."""
+"""Choices for the window in which a race's requests start."""
 
 PATIENCES_S = (0.0, 0.0, 0.002, 0.005, 0.01, 0.03, 0.3, 1.5)
-"""Times after which a client gives up. With the short ones, two tries of a request run at once."""
+"""Choices for the client timeout. Short ones make attempts overlap."""
 
 OWN_FAULTS = ("kill", "power_cut", "pause", "pause")
 OWN_FAULTS_SHARE = 0.2
 FRESH_FILES = 3
-"""Files that are created by a race while the nodes purge their tombstones."""
+"""Number of files whose re-creation races with tombstone purging."""
 
 
 class Races(Script):
-    """The races of a run. A node gets more requests if it is in `names` more often."""
+    """Builds a run's races. Repeat a node in `names` to give it more requests."""
 
     def draw(self, faults: Sequence[PlannedFault], seconds: float, *, links: bool) -> None:
-        """Draw the races for a run with these `faults`. With `links`, no process may fail."""
+        """Generate races around `faults`. If `links`, add no process faults."""
         rng = self.rng
         buckets = rng.choices(list(EXACT), SHARES, k=rng.randint(1, 4))
         files = [(bucket, f"f/race{number}") for number, bucket in enumerate(buckets)]
@@ -91,7 +90,8 @@ class Races(Script):
         return self.operations[first].entry
 
     def _race_with_purge(self, at: float, bucket: str, key: str) -> None:
-        """Add creates of a deleted file. Without retry keys, its tombstone goes soon."""
+        """Race to recreate a deleted file. Without idempotency keys, its tombstone is purged
+        soon."""
         self._add(at, "put", bucket, key, is_hasty=False)
         self._add(at + 0.1, "delete", bucket, key, is_hasty=False)
         at += self.rng.uniform(0.2, 5.0)

@@ -18,21 +18,21 @@ _FIELDS = [(b"Content-Type", b"application/x-www-form-urlencoded")]
 Headers = list[tuple[bytes, bytes]]
 
 FIRST_TRY = (b"amz-sdk-request", b"attempt=1; max=2")
-"""The header in which Amazon's SDKs number the tries of a request."""
+"""The header in which AWS SDKs number their attempts."""
 
 
 def second_try(request: bytes) -> bytes:
-    """Return a request as its client repeats it."""
+    """Return the request with its SDK attempt number incremented."""
     return request.replace(FIRST_TRY[1], b"attempt=2; max=2", 1)
 
 
 def fields(path: bytes, **given: str) -> bytes:
-    """Return a POST of a form without a file."""
+    """Build a URL-encoded form POST."""
     return request_bytes(b"POST", path, _FIELDS, urlencode(given, quote_via=quote).encode())
 
 
 def form(path: bytes, file: bytes, **given: str) -> bytes:
-    """Return a POST of a form with a file as its last field."""
+    """Build a multipart form POST, with the file as the last field."""
     parts = []
     for name, value in given.items():
         head = b'--%s\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
@@ -71,19 +71,17 @@ def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
 
 
 def get_versions(bucket: str, key: str) -> bytes:
-    """Return the request for all versions of a file."""
     path = f"/v1/buckets/{encode_segment(bucket)}/versions/{encode_key(key)}"
     return request_bytes(b"GET", path.encode(), [])
 
 
 def delete_version(bucket: str, key: str, version_id: str, headers: Headers) -> bytes:
-    """Return the request of S3 that deletes one version for good."""
+    """Build an S3 request that permanently deletes one object version."""
     path = f"/{encode_segment(bucket)}/{encode_key(key)}"
     return request_bytes(b"DELETE", _target(path, {"versionId": version_id}), headers)
 
 
 def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
-    """Return the request for a page of a bucket's feed."""
     path = f"/v1/buckets/{encode_segment(bucket)}/changes"
     return request_bytes(b"GET", _target(path, options), [])
 
@@ -96,7 +94,7 @@ def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
 
 
 def put_code(bucket: str, options: Mapping[str, str]) -> bytes:
-    """Return a request that sets the `code` of a bucket, and its `after_s` if there is one."""
+    """Build a request that sets a bucket's erasure coding scheme (`code`, optional `after_s`)."""
     told = {name: text if name == "code" else int(text) for name, text in options.items()}
     path = f"/v1/buckets/{encode_segment(bucket)}/code".encode()
     return request_bytes(b"PUT", path, [], msgspec.json.encode(told | {"force": True}))

@@ -1,12 +1,11 @@
-"""Draws runs that are full of retries.
+"""Generates retry-heavy plans.
 
-Again and again a node stands still, is cut off or dies in the middle of some requests. Their
-clients give up within milliseconds, repeat them elsewhere, and go on to write and read the same
-files. So the tries of a request overlap, and the first one often arrives last. One clock is wrong
-by less than the cluster corrects.
+Nodes are repeatedly paused, partitioned or killed in mid-request. Clients time out within
+milliseconds, retry on another node, and keep using the same files, so attempts overlap and the
+first often arrives last. One clock is skewed by less than the cluster corrects.
 
-These runs also delete versions by id, and repeat acknowledged writes: some while their file
-remembers them, some after it has forgotten them.
+The plans also delete versions by id, and resend acknowledged writes both inside and outside the
+idempotency window.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ SECONDS, FIRST_S, CLIENTS = 40.0, 6.0, 6
 SIZES = (3, 3, 4, 5, 5)
 CLOCK_ERRORS_S = (0.3, 0.3, 0.9, -0.3, 0.0)
 SHARES = {"exact": 2, "versioned": 3, "suspended": 1, "latest": 1, "plain": 3, "strict": 2}
-"""The weight of each bucket."""
+"""Bucket selection weights."""
 
 REMEMBERING = ("exact", "versioned", "suspended", "strict")
-"""The buckets in which a retry has to find an acknowledged try."""
+"""The buckets that guarantee deduplication of acknowledged writes."""
 
 PATIENCES_S = (0.01, 0.03, 0.1)
 TIME_PASSES_SHARE = 0.25
-"""Share of the runs at whose end all clocks move on by more than a file remembers."""
+"""Fraction of runs that end by advancing all clocks past the idempotency window."""
 
 
 def draw(seed: int, *, links: bool) -> Plan:
-    """Return the plan of a seed. With `links`, no process may fail."""
+    """Generate a seed's plan. If `links`, use only network faults."""
     rng = Random(f"{seed}:retries")
     names = [f"n{number}" for number in range(1, rng.choice(SIZES) + 1)]
     drawing = _Drawing(rng, names, CLIENTS)
@@ -63,10 +62,8 @@ def draw(seed: int, *, links: bool) -> Plan:
 
 
 class _Drawing(Script):
-    """The operations and faults of a run, while they are drawn."""
-
     def hitch(self, at: float, *, links: bool) -> float:
-        """Add a fault of one node, and the requests that meet it. Return its length in seconds."""
+        """Add a brief node fault with overlapping requests. Return its duration in seconds."""
         rng = self.rng
         slow = rng.choice(("n1", "n1", *self.names[:3]))
         others = [name for name in self.names if name != slow]
@@ -74,7 +71,7 @@ class _Drawing(Script):
         kind = "hold" if links else rng.choice(("hold", "hold", "pause", "kill"))
         self.faults.append(PlannedFault(at, kind, (slow,), lasts))
         if len(others) > 2 and rng.random() < 0.4:
-            # A retry that only fallbacks have stored is hidden from the first try.
+            # A retry stored only on fallbacks is invisible to the first attempt.
             away, longer = tuple(rng.sample(others, 2)), lasts + rng.uniform(0.0, 0.5)
             self.faults.append(PlannedFault(at, "partition", away, longer))
         for client in range(CLIENTS - 1):
@@ -86,12 +83,12 @@ class _Drawing(Script):
         return lasts
 
     def outlast_by_writes(self, at: float) -> None:
-        """Add a write that is repeated after more writes than its file remembers."""
+        """Add a write that is resent after later writes have evicted its idempotency key."""
         file = self._file(CLIENTS - 1, self.rng.choice(("exact", "strict", "plain")))
         self._repeat(at, file, REPLACED_MAX + 2, "repeat_late")
 
     def outlast_by_time(self, at: float) -> None:
-        """Add writes that are repeated after a longer time than their files remember."""
+        """Add writes that are resent after their idempotency keys have expired."""
         jump_s = RETRIED_MS / 1000 + 60.0
         self.faults += [PlannedFault(at, "clock_jump", (n,), LASTING_S, jump_s) for n in self.names]
         for client, bucket in enumerate(REMEMBERING):
@@ -102,7 +99,8 @@ class _Drawing(Script):
             self._add(at + 0.1, "repeat_late", self.names, after=last, of=first, **file)
 
     def _overlap(self, at: float, slow: str, others: Sequence[str], file: dict[str, Any]) -> None:
-        """Add a write that the node `slow` gets just before its fault, and what follows it."""
+        """Add a write that reaches the node `slow` just before its fault, and follow-up
+        requests."""
         rng, bucket = self.rng, file["bucket"]
         self._add(at - 0.4, "put", [slow], **file)
         at -= rng.uniform(-0.002, 0.006)
@@ -124,7 +122,7 @@ class _Drawing(Script):
         self._add(at, "versions" if bucket == "versioned" else "get", others, after=last, **file)
 
     def _repeat(self, at: float, file: dict[str, Any], between: int, kind: str = "repeat") -> None:
-        """Add a write that is sent again after its answer, and after `between` other writes."""
+        """Add a write that is acknowledged, and then resent after `between` other writes."""
         last = self._add_repeatable(at, "put", **file)
         first = self.rng.choice(("put", "put", "delete"))
         repeated = last = self._add_repeatable(at, first, after=last, **file)
@@ -134,14 +132,14 @@ class _Drawing(Script):
         self._add(at + 0.5, "get", self.names, after=last, **file)
 
     def _file(self, client: int, bucket: str) -> dict[str, Any]:
-        """Return the fields of the operations of one client on a new file."""
+        """Return the `Operation` fields for a client and a fresh key."""
         return {"client": client, "bucket": bucket, "key": f"f/{len(self.operations)}"}
 
     def _add_repeatable(self, at: float, kind: str, **fields: Any) -> int:
         return self._add(at, kind, self.names, again=self.rng.choice(self.names), **fields)
 
     def _add(self, at: float, kind: str, entries: Sequence[str], **fields: Any) -> int:
-        """Add an operation at one of the nodes `entries`, and return its number."""
+        """Add an operation with a random coordinator from `entries`, and return its number."""
         entry = self.rng.choice(entries)
         size = 70_000 if self.rng.random() < 0.03 else 40
         return self.add(at, kind, entry=entry, size=size, **fields)

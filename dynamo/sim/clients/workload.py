@@ -1,11 +1,8 @@
-"""Draws the operations of the simulated clients before a run begins.
+"""Generates the random client workload.
 
-There are several buckets with different properties. Each has a few hot keys, which are used often,
-and some cold ones. Some keys have unusual names.
-
-If a key begins with "c/", each write to it carries the context of a read, or is a create. So the
-oracle knows exactly which write may replace which. Other keys are also written without a context,
-as simple clients do.
+It uses buckets with different properties, each with a few hot keys and some cold or oddly named
+ones. Writes to keys under "c/" always carry a causal context or are creates, so the oracle knows
+exactly what they supersede. Other keys also receive blind writes.
 """
 
 from __future__ import annotations
@@ -47,11 +44,10 @@ WEIGHTS = {
     "bucket_delete": 1,
 }
 KINDS = tuple(WEIGHTS)
-"""The kinds of operation.
+"""The operation types.
 
-A `create` is a write with an empty context. `update`, `put`, `delete` and `erase` (a delete through
-the form API) carry the context that their client has read, or none (`Operation.seen`). Nodes must
-refuse `conditional` writes, and `spoilt` ones, whose bytes do not match their digest.
+`create` writes with an empty context. `update`, `put`, `delete` and `erase` (a form API delete)
+carry a context if `Operation.seen`. Nodes must reject `conditional` and `spoilt` (bad checksum).
 """
 
 SIZED = ("create", "update", "put", "conditional", "spoilt")
@@ -70,13 +66,13 @@ CHURN = ("churn", "é ~b")
 """Buckets that are created and deleted during a run."""
 
 REBORN = "reborn"
-"""A bucket that some runs delete again and again with objects in it, and create again at once."""
+"""A bucket that some runs repeatedly delete while non-empty, and immediately recreate."""
 
 SHARES = {"plain": 30, "strict": 22, "fast": 12, "single": 8, "wide": 10, "latest": 14, "churn": 4}
-"""The weight of each bucket, relative to the others."""
+"""Bucket selection weights."""
 
 KNOWN = "c/"
-"""Keys that begin with this are only written with a context, or as creates."""
+"""Prefix of the keys that never receive blind writes."""
 
 ODD = ("ü/☃", "a//b", "..", "%2e%2e/x", "q?a=b&c+d #", "k" * 600, " ", "a/b/c/")
 HOT, COLD = 3, 5
@@ -85,7 +81,7 @@ OFTEN = ("f/h0", f"{KNOWN}h1", f"{KNOWN}h2")
 COLD_KEYS = tuple(f"/k{number}" for number in range(COLD))
 HOT_SHARE = 0.7
 AGAIN = 4
-"""Number of keys that are created, deleted and created again all the time."""
+"""Number of keys that are continually deleted and recreated."""
 
 LOSS_WRITES, CLOCK_WRITES, LATE_WRITES = 4, 3, 16
 APART_KEYS = f"{KNOWN}apart"
@@ -116,9 +112,9 @@ def draw(
     rate: float,
     members: int = 0,
 ) -> tuple[Operation, ...]:
-    """Return about `rate` operations a second in order of time.
+    """Generate about `rate` operations per second for the nodes `names`, sorted by time.
 
-    `names` are the nodes. `members` is the least number of them in the ring, or 0 for all.
+    `members` is the minimum ring size during the run, or 0 for all nodes.
     """
     drawing = _Drawing(rng, names, clients, members or len(names))
     keys = {bucket: _keys(rng, bucket) for bucket in SHARES}
@@ -126,7 +122,7 @@ def draw(
         drawing.operation(at, keys)
     for number in range(AGAIN):
         drawing.again(number, seconds)
-    # What goes on too long is left out, but for the twins.
+    # Drop operations past the end of the run, except the shared-chunk sequence below.
     made, count = in_order(drawing.operations, seconds), len(drawing.operations)
     if rng.random() < TWINS_SHARE:
         drawing.twins(rng.uniform(0.0, seconds * 0.8))
@@ -136,18 +132,15 @@ def draw(
 def around(
     rng: Random, faults: Sequence[PlannedFault], *, names: Sequence[str], clients: int, first: int
 ) -> tuple[Operation, ...]:
-    """Return operations that are likely to reveal a wrong reaction to one of the `faults`.
+    """Generate operations, numbered from `first`, that target each of the `faults`.
 
-    - A disk is lost or rolled back: The node is used just before and right after. It must not use a
-      dot twice, and must not answer that a stored object does not exist.
-    - A record is damaged: The same keys are read through the node, also while other owners are down
-      (`dynamo.sim.faults.faults.draw_around_flips`).
-    - Some nodes are cut off until the end of the run: Keys are changed through the others. Later
-      reads must show the new versions while the hints for them still wait.
-    - A clock is wrong, or a node restarts: New writes must win over those that are already stored.
-    - The ring changes: Keys of a strict bucket are written and read meanwhile.
-
-    The operations are numbered from `first`.
+    - Disk loss or rollback: use the node just before and after. It must neither reuse a dot nor
+      report a stored object as missing.
+    - Record corruption: read through the node, also while other owners are unreachable.
+    - Partition until the end of the run: write through the majority. Reads must return these writes
+      while their hints are still pending.
+    - Clock jump or restart: new writes must still supersede stored ones.
+    - Ring change: read and write a strict-quorum bucket throughout.
     """
     drawing = _Around(rng, names, clients, first)
     for fault in faults:
@@ -166,7 +159,7 @@ def around(
         elif fault.kind == "clock_jump":
             for _ in range(CLOCK_WRITES):
                 drawing.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
-            # Its timestamps may be further ahead than the other nodes accept for their own clocks.
+            # The node's timestamps may be further ahead than other nodes' clocks will follow.
             for _ in range(CLOCK_WRITES):
                 drawing.write(end + rng.uniform(0.1, 5.0), rng.choice(rest), "latest")
         elif fault.kind in ("kill", "stop", "power_cut"):
@@ -178,10 +171,9 @@ def around(
 def lives(
     rng: Random, *, names: Sequence[str], clients: int, seconds: float, first: int
 ) -> tuple[Operation, ...]:
-    """Return operations that create a bucket, write to it, delete it and create it again and again.
+    """Generate cycles of bucket creation, writes and deletion, numbered from `first`.
 
-    Objects of the deleted bucket must not appear in the new one. The operations are numbered from
-    `first`.
+    Objects of a deleted bucket must not appear in its successor.
     """
     script, at = Script(rng, names, clients, first), rng.uniform(0.0, 4.0)
     while at < seconds:
@@ -202,7 +194,7 @@ def _apart(fault: PlannedFault, other: PlannedFault) -> bool:
 
 
 class _Around(Script):
-    """The operations that meet faults."""
+    """Builds operations that are timed to coincide with faults."""
 
     def write(self, at: float, entry: str, bucket: str, key: str = "f/h0", kind: str = "") -> None:
         made = kind or ("create" if is_known(key) else self.rng.choice(("create", "put")))
@@ -228,10 +220,9 @@ class _Around(Script):
             self.old(f"f/old{number}", last, span, end, node)
 
     def old(self, key: str, last: float, span: float, end: float, node: str) -> None:
-        """Write a key with an old context through a node that has just lost its disk.
+        """Write with a stale context through a node that has just lost its disk.
 
-        The client read the key before others wrote it through this node. So the context tells the
-        node nothing about the dots that it gave out and has forgotten. It must not use them again.
+        The context does not reveal the dots that the node issued later, yet it must not reuse them.
         """
         rng, client = self.rng, self.any_client()
         size = rng.randint(*SMALL)
@@ -243,14 +234,14 @@ class _Around(Script):
         self._do(at, "put", node, "wide", key, size=size, seen=True, client=client)
 
     def reads(self, at: float, span: float, entry: str) -> None:
-        """Read keys that are written often, with R=1."""
+        """Read hot keys with R=1."""
         rng = self.rng
         for _ in range(ALONE_READS):
             bucket, key = rng.choice(("plain", "strict", "fast", "wide")), rng.choice(OFTEN)
             self._do(at + rng.uniform(0.0, span), "get", entry, bucket, key, options={"r": "1"})
 
     def late(self, at: float, rest: Sequence[str]) -> None:
-        """Create, replace and delete keys while some nodes are cut off until the end."""
+        """Create, overwrite and delete keys during a partition that lasts until the end."""
         rng = self.rng
         for number in range(LATE_WRITES):
             bucket, key = rng.choice(("plain", "plain", "wide")), f"{KNOWN}late{number}"
@@ -273,7 +264,7 @@ class _Around(Script):
                 self._do(then, "get", entry, "strict", key)
 
     def apart(self, fault: PlannedFault, end: float, rest: Sequence[str]) -> None:
-        """Write keys while some nodes are cut off. Read them through these nodes afterwards."""
+        """Write keys during a partition, and read them afterwards through the isolated nodes."""
         rng = self.rng
         for number in range(APART_WRITES):
             key = f"{APART_KEYS}{number}"
@@ -295,7 +286,7 @@ def _keys(rng: Random, bucket: str) -> list[str]:
 
 
 class _Drawing(Script):
-    """The usual operations. `members` is the least number of nodes in the ring."""
+    """Builds the random workload. `members` is the minimum ring size."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, members: int) -> None:
         super().__init__(rng, names, clients)
@@ -327,9 +318,9 @@ class _Drawing(Script):
                 at += self.rng.uniform(0.05, 3.0)
 
     def twins(self, at: float) -> None:
-        """Add writes of two large objects that share a chunk, and the delete of one of them.
+        """Create two objects that share a chunk, send a corrupt write, and delete one object.
 
-        Between them is a damaged write that must fail. The other object must keep its chunk.
+        The other object must keep the shared chunk.
         """
         rng = self.rng
         bucket = rng.choice(("plain", "strict", "fast", "wide"))

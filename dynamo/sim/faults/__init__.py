@@ -1,1 +1,1 @@
-"""The faults of a simulated run: in disks, in the network and in processes. Also ring changes."""
+"""Injection of disk, network and process faults, and of ring changes. Start with `faults`."""

@@ -1,9 +1,7 @@
-"""Faults of disks.
+"""Disk fault injection.
 
-Some of them destroy data: a flipped bit, or a data directory that is lost or replaced by an old
-one. If they hit a second node before the first has recovered, the only copy of a file may be lost,
-and no store could prevent that. So they all hit one node. They only hit another one after every
-replica has recovered.
+Bit flips, wipes and rollbacks destroy data. They are confined to one node until all replicas have
+recovered, since no store could survive the loss of every replica.
 """
 
 from __future__ import annotations
@@ -44,17 +42,17 @@ DISK_KINDS = {
     "roll_back": "A process is killed, and its disk gets the contents of `seconds` before.",
 }
 SPOILING = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
-"""Kinds that destroy data."""
+"""Fault types that destroy data."""
 
 DAMAGED_PART = 0.4
-"""The chance of each table of a damaged store to lose rows."""
+"""Probability that each table of a damaged store loses rows."""
 
 
 class Disks:
-    """The injector for faults of disks.
+    """Injects disk faults.
 
-    Records that lag (`Watched.lags`) are corrupted first. Some owner has not got all of such a
-    record, so a repair that asks too few owners loses data.
+    It prefers to corrupt records whose replicas differ (`Watched.lags`), since a repair that
+    consults too few owners then loses data.
     """
 
     def __init__(self, world: World, processes: Processes, oracle: Watched) -> None:
@@ -68,7 +66,7 @@ class Disks:
         self._snapshots: dict[int, Any] = {}
 
     def begin(self, number: int, fault: PlannedFault) -> str:
-        """Begin a fault. Return "", or the reason why it has no effect."""
+        """Inject a fault. Return "", or the reason why it was skipped."""
         hosts = self._processes.free(fault)
         if not hosts:
             return f"{', '.join(fault.targets)} down"
@@ -120,7 +118,7 @@ class Disks:
                     return
 
     def _flip(self, host: Host, kind: str) -> str:
-        """Flip a bit in data that another running node could restore. Return why not, or ""."""
+        """Flip a bit in data that another running node can restore. Return "", or why skipped."""
         others = self._other_drives(host)
         if kind == "chunk_flip":
             held = {drive: _held_chunks(drive.view()) for drive in others}
@@ -142,7 +140,7 @@ class Disks:
         return ""
 
     def _other_drives(self, host: Host) -> list[SimulatedDrive]:
-        """Return the drives of the other nodes. One that is down may have left for good."""
+        """Return the drives of the other running nodes. Stopped nodes may never return."""
         return [h.drive for h in self._world.hosts.values() if h is not host and h.node is not None]
 
     def _lose(self, host: Host, fault: PlannedFault) -> None:
@@ -175,10 +173,10 @@ class Disks:
 def _rebuilt(
     before: DriveSnapshot, rng: Random, copies: int, others: list[StoreView]
 ) -> DriveSnapshot:
-    """Return a member's data directory after some tables have lost a range of their rows.
+    """Drop random row ranges from a snapshot, and return the store as rebuilt from the rest.
 
-    As with flipped bits, a record or its body is damaged only if one of the `others` has it. A
-    node rightly answers 503 for a file whose only copy it has lost, until a client writes it.
+    Records and bodies without a replica in `others` are spared, since their loss would correctly
+    cause 503 responses.
     """
     engine = MemoryEngine()
     rebuild = Rebuild(None, engine, is_alone=False, copies=copies)
@@ -205,13 +203,13 @@ def _is_last_copy(table: str, row: bytes, others: list[StoreView]) -> bool:
 
 
 def _held_chunks(view: StoreView) -> set[bytes]:
-    """Return the chunks that a node keeps for other owners. It deletes them after the handoff."""
+    """Return the chunks that a node stores as a fallback, until hinted handoff."""
     held = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
     return {digest for kept in held for digest in kept.record.chunk_digests()}
 
 
 def _coded_chunks(view: StoreView, others: list[StoreView]) -> set[bytes]:
-    """Return the chunks of a node's fragments that can be computed again."""
+    """Return the chunks of a node's fragments that erasure coding can reconstruct."""
     found: set[bytes] = set()
     for row, data in view.scan(FRAGMENTS, b""):
         fragment = FRAGMENT.decode(row, data)
@@ -222,10 +220,7 @@ def _coded_chunks(view: StoreView, others: list[StoreView]) -> set[bytes]:
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
-    """Return True if another disk has an intact copy of a chunk.
-
-    A record there must refer to the chunk. Otherwise that node may soon delete it.
-    """
+    """Return True if another disk has an intact replica of a chunk, and a record referencing it."""
     for drive in others:
         data = drive.chunks_durable.get(digest)
         referred = drive.view().get("refs", digest) is not None

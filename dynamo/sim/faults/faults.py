@@ -1,9 +1,8 @@
-"""All faults of a simulated run: the list of kinds, the random plans, and `Faults`, which injects
-them.
+"""Generates random fault schedules, and injects them.
 
-Each seed uses a random half of the kinds. Some bugs only show if certain faults are absent, because
-these would hide them (swarm testing, Groce et al., ISSTA 2012). In some plans the faults follow
-each other, in most they overlap. All faults are over before the result of a run is checked.
+Each seed uses a random half of the fault types, because some faults mask the bugs that others
+expose (swarm testing, Groce et al., ISSTA 2012). Faults overlap in most plans, and are all healed
+before the final checks.
 """
 
 from __future__ import annotations
@@ -32,32 +31,31 @@ if TYPE_CHECKING:
 
 FAILURES: dict[str, str] = {**LINK_KINDS, **PROCESS_KINDS, **DISK_KINDS}
 KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
-"""Every kind of fault, with a sentence that explains it."""
+"""All fault types, with their descriptions."""
 
 STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
-"""Kinds that are not drawn here, because they need matching requests of clients. The module
-`dynamo.sim.faults.pauses` draws both."""
+"""Fault types that `dynamo.sim.faults.pauses` generates, together with matching client requests."""
 
 SECONDS_MIN, SECONDS_MAX = 0.05, 60.0
 """The shortest and the longest duration of a fault."""
 ONCE = frozenset(("reset", "half_open", "chunk_flip", "record_flip"))
-"""Kinds that happen at one moment and have no duration."""
+"""Instantaneous fault types."""
 CRASHES = frozenset(("kill", "stop", "power_cut", "relapse", "crash_many"))
-"""Kinds that only end nodes and start them again."""
+"""Fault types that only stop and restart nodes."""
 PAIRED = frozenset(("reset", "half_open"))
-"""Kinds that happen between two nodes."""
+"""Fault types that target a pair of nodes."""
 GROUPED = frozenset(("partition", "one_way"))
-"""Kinds that separate a group of nodes from the others."""
+"""Fault types that separate a group of nodes from the rest."""
 
 LAST = ("partition", "partition", "isolate", "kill", "power_cut")
-"""Kinds for the fault that lasts until the end of a run."""
+"""Choices for the final fault, which lasts until the end of the run."""
 LAST_S = (8.0, 20.0)
-"""The range of seconds before the end at which that fault begins."""
+"""How long before the end of the run the final fault starts (minimum, maximum)."""
 APART_S, THEN_S = 8.0, 18.0
-"""Seconds for which peers are cut off before and after a flipped bit. The time after it is long
-enough for the cluster to count them as dead and to wait for them no more."""
+"""Durations of the partitions before and after a bit flip. The second is long enough for the
+isolated peers to be declared dead."""
 HOLD_S = 0.01
-"""Seconds between two checks if a node is back."""
+"""Polling interval for nodes returning from a partition."""
 
 _AMOUNTS: dict[str, tuple[float, float]] = {
     "loss": (0.05, 0.95),
@@ -72,16 +70,13 @@ _AMOUNTS: dict[str, tuple[float, float]] = {
     "rejoin": (0.3, 10.0),
     "reweigh": (0.4, 4.0),
 }
-"""The range of `PlannedFault.amount` for each kind. Its logarithm is drawn evenly."""
+"""The range of `PlannedFault.amount` by fault type, sampled log-uniformly."""
 
 
 def draw(
     rng: Random, *, names: Sequence[str], seconds: float, kinds: Iterable[str] = FAILURES
 ) -> tuple[PlannedFault, ...]:
-    """Draw the faults of a run of `seconds` on the nodes `names`, in the order of their begin.
-
-    The faults that damage disks all hit the same node, so that no data is lost on every replica.
-    """
+    """Generate a run's faults, sorted by start time. Destructive ones all target the same node."""
     kinds = [kind for kind in kinds if kind not in STAGED and rng.random() < 0.5]
     if not kinds:
         return ()
@@ -106,10 +101,9 @@ def draw(
 def draw_changes(
     rng: Random, *, names: Sequence[str], founders: int, seconds: float, links: bool
 ) -> tuple[PlannedFault, ...]:
-    """Draw changes of the ring, either one after the other or at random times.
+    """Generate sequential or overlapping ring changes for a ring of initially `founders` nodes.
 
-    `founders` is the number of nodes that are in the ring from the start. If `links`, only draw
-    changes in which a node hands its data over before it stops.
+    If `links`, generate only joins and graceful decommissions.
     """
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
     frail, spare = rng.choice(names[:founders]), list(names[founders:])
@@ -137,7 +131,7 @@ def draw_changes(
 
 
 def _drag(rng: Random, at: float, names: Sequence[str], links: bool) -> PlannedFault:
-    """Draw a fault that slows one node down, so that a change of the ring takes longer."""
+    """Generate a fault that slows one node, to prolong a ring change."""
     kind = "latency" if links else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     lasts = rng.uniform(2.0, 10.0)
     fault = _fault(rng, kind, max(at + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names))
@@ -149,16 +143,12 @@ def _drag(rng: Random, at: float, names: Sequence[str], links: bool) -> PlannedF
 def draw_last(
     rng: Random, *, names: Sequence[str], seconds: float, links: bool
 ) -> tuple[PlannedFault, ...]:
-    """Draw a fault that lasts until all faults are healed, for half of the runs.
-
-    Then some node has missed writes until the end, and hints wait for it.
-    """
+    """In half of the runs, generate a fault that lasts to the end, leaving hints pending."""
     if rng.random() < 0.5:
         return ()
     kind = rng.choice(("partition", "isolate") if links else LAST)
     at = seconds - rng.uniform(*LAST_S)
-    # Cut off the largest possible minority. For some keys, only fallbacks and one owner are then
-    # left in the majority.
+    # Isolate the largest possible minority, so that some keys have only one reachable owner.
     count = max(1, (len(names) - 1) // 2) if kind == "partition" else 1
     kind = "partition" if kind == "isolate" else kind
     targets = tuple(rng.sample(list(names), count))
@@ -168,11 +158,10 @@ def draw_last(
 def draw_around_flips(
     rng: Random, drawn: Sequence[PlannedFault], *, names: Sequence[str]
 ) -> tuple[PlannedFault, ...]:
-    """Draw partitions around flipped bits, so that most corrupt records are hard to repair.
+    """Generate partitions around bit flips, to catch repairs that consult too few replicas.
 
-    Before the flip, two of the node's four peers are cut off and miss writes. After it, the other
-    two are cut off, which have those writes. A node that repairs its record from the peers it can
-    reach would lose them. So this finds a repair that is content with too few answers.
+    Before the flip, two of the node's four peers are isolated and miss writes. After it, the other
+    two are isolated, so repairing from only the reachable peers would lose those writes.
     """
     made: list[PlannedFault] = []
     for fault in drawn:
@@ -197,7 +186,7 @@ def _fault(rng: Random, kind: str, at: float, names: Sequence[str], frail: str) 
 
 
 def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[str, ...]:
-    """Draw the nodes that a fault hits. `frail` is the one whose disk may be damaged."""
+    """Choose a fault's target nodes. Destructive disk faults always target `frail`."""
     if kind in SPOILING:
         return (frail,)
     if kind in PAIRED:
@@ -216,7 +205,7 @@ def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[
 
 
 def between(rng: Random, least: float, most: float) -> float:
-    """Draw a number whose logarithm is evenly distributed."""
+    """Sample a log-uniform distribution."""
     return float(least * (most / least) ** rng.random())
 
 
@@ -225,7 +214,7 @@ def _is_minority(some: Iterable[str], everybody: Iterable[str]) -> bool:
 
 
 class Faults:
-    """The injector: it begins and ends the planned faults of a run."""
+    """Starts and ends the planned faults of a run."""
 
     def __init__(self, world: World, oracle: Watched) -> None:
         self._world = world
@@ -241,22 +230,19 @@ class Faults:
         self._numbers = count()
         self._healed = False
         self._back: list[str] = []
-        """Nodes that were cut off until `heal`, and that no other node has found to be up yet."""
+        """Nodes that were partitioned until `heal`, and that no peer has seen return yet."""
         self._held: list[SimulatedDrive] = []
         """Disks that are stalled from `heal` until `release`."""
         self.injected: Counter[str] = Counter()
         """The number of faults that had an effect, by kind."""
 
     def begin(self, faults: Iterable[PlannedFault]) -> None:
-        """Schedule faults. Their `at` counts from now."""
+        """Schedule faults relative to the current time."""
         for fault in faults:
             self._world.schedule.callLater(fault.at, self._begin, next(self._numbers), fault)
 
     def cut_off(self) -> tuple[str, ...]:
-        """Return the nodes that a partition cuts off from the majority.
-
-        Return nothing if there is any other fault, or no majority.
-        """
+        """Return the isolated minority if a partition is the only active fault, otherwise ()."""
         active = list(self._active.values())
         if len(active) != 1 or active[0].kind != "partition" or self._processes.rising:
             return ()
@@ -265,11 +251,10 @@ class Faults:
         return away if _is_minority(away, present) else ()
 
     def heal(self) -> None:
-        """End all faults, start all nodes that are down, and let no other fault begin.
+        """End all faults, cancel future ones, and restart all nodes.
 
-        The nodes that were cut off from the majority get no hints yet. As soon as another node
-        finds one of them up, its disk is stalled until `release`. So the run can check what clients
-        read while hints still wait.
+        The disks of returning minority nodes are stalled until `release`. This delays hinted
+        handoff, so that the oracle can check reads while hints are pending.
         """
         self._healed = True
         names = self._world.present()
@@ -287,7 +272,7 @@ class Faults:
         self._look()
 
     def _hold(self) -> None:
-        """Stall the disk of each node in `_back` that another node has found to be up."""
+        """Stall the disk of each returning node as soon as a peer sees it as up."""
         world = self._world
         self._back = [name for name in self._back if name not in world.absent]
         for name in list(self._back):
@@ -302,7 +287,7 @@ class Faults:
             world.schedule.callLater(HOLD_S, self._hold)
 
     def release(self) -> None:
-        """Let the disks that `heal` has stalled work again. After this, there is no fault left."""
+        """Resume the disks that `heal` stalled."""
         self._back.clear()
         for drive in self._held:
             drive.stalled = False
@@ -322,7 +307,7 @@ class Faults:
         return not any(fault.kind in LINK_KINDS for fault in self._active.values())
 
     def _part(self, kind: str) -> Links | Processes | Disks | Rings | DiskChanges:
-        """Return the part that injects faults of this kind."""
+        """Return the injector for a fault type."""
         if kind in LINK_KINDS:
             return self._links
         if kind in RING_KINDS:
@@ -358,10 +343,7 @@ class Faults:
         self._look()
 
     def _look(self) -> None:
-        """Update `World.calm_since`, the time since when there has been no fault.
-
-        A stalled disk counts as a fault, because its node may be unable to serve.
-        """
+        """Update `World.calm_since` and `only_crashes_since`. A stalled disk counts as a fault."""
         if not self.calm or self._back or self._held:
             self._world.calm_since = None
         elif self._world.calm_since is None:

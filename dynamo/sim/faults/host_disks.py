@@ -1,7 +1,7 @@
-"""Runs with disks of different sizes, which are added, die, are replaced and removed.
+"""Adds, fails, replaces and removes the disks of multi-disk hosts.
 
-An operator changes the list of a host's disks, as `dynamo disk` does. All else is the work of the
-host's first member, and of the `SimulatedSupervisor`.
+Like `dynamo disk`, this only edits a host's disk list. The host's primary process and the
+`SimulatedSupervisor` do the rest.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ HOST_DISK_KINDS = {
 
 SIZES = (1, 2, 4, 4)
 MEMBERS_MAX = 4
-"""The most members of a host with disks."""
+"""Maximum number of members on a multi-disk host."""
 
 FOR_GOOD = -1
-"""Stands for the number of the fault that keeps a disk dead after the run's faults are over."""
+"""A pseudo fault number for a disk that has failed permanently."""
 
 
 def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
-    """Return a plan with disks, from one with processes. If `links`, no disk dies."""
+    """Add disks and disk changes to a multi-process plan. If `links`, no disk fails."""
     sizes: dict[str, tuple[int, ...]] = {}
     for host in hosts:
         if plan.processes[host] > 1 and rng.random() < 0.8:
@@ -57,7 +57,7 @@ def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
         kind = rng.choice(kinds if host in sizes else kinds[:1])
         made.append(rounded_fault(at, kind, [host], rng.uniform(1, 12), rng.random()))
         if not links and made[-1].kind != "disk_dies" and rng.random() < 0.3:
-            # A disk dies before the ring has followed.
+            # Fail a disk before the ring change has completed.
             at += rng.uniform(0.3, 3.0)
             made.append(rounded_fault(at, "disk_dies", [host], rng.uniform(1, 6), rng.random()))
     return attrs.evolve(plan, faults=(*plan.faults, *made), room=MEMBERS_MAX)
@@ -65,17 +65,17 @@ def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
 
 @attrs.define(eq=False)
 class DiskChanges:
-    """The operator who changes the disks of hosts, and the injector that lets disks die."""
+    """Injects disk failures and the operator's changes to disk lists."""
 
     world: World
     processes: Processes
     disks: Disks
     oracle: Watched
     _dead: dict[int, tuple[PlannedFault, int]] = attrs.field(factory=dict)
-    """The faults of the kind "disk_dies", each with the index of its disk."""
+    """Active "disk_dies" faults, each with its disk's index."""
 
     def begin(self, number: int, fault: PlannedFault) -> str:
-        """Begin a change. Return "", or the reason why it has no effect."""
+        """Start a disk change. Return "", or the reason why it was skipped."""
         host, layout = fault.targets[0], self.oracle.layout
         if not self.world.changing or not layout.in_ring(host):
             return f"{host} is in no ring that changes"
@@ -94,7 +94,7 @@ class DiskChanges:
         return "" if is_done else f"{host} has no other disk"
 
     def end(self, number: int) -> None:
-        """Let the operator give up a dead disk, or let it come back."""
+        """End a disk failure: either declare the disk lost, or bring it back."""
         if number not in self._dead:
             return
         fault, index = self._dead.pop(number)
@@ -128,7 +128,7 @@ class DiskChanges:
         return ""
 
     def _take_out(self, host: str, old: HostDisk, rng: Random, *, is_replaced: bool) -> bool:
-        """List a disk as one that goes, if the host has or gets another one. Return True if so."""
+        """Mark a disk for removal or replacement. Return False if no other disk can take over."""
         others = (d for d in self._listed(host) if d.index != old.index and not d.fault)
         if self._add(host, rng, old) if is_replaced else any(d.state == "stays" for d in others):
             self._put(host, old)
@@ -136,7 +136,7 @@ class DiskChanges:
         return False
 
     def _add(self, host: str, rng: Random, old: HostDisk | None = None) -> bool:
-        """List a new disk, in the place of `old` if that is given. Return False without room."""
+        """Add a disk, in the slot of `old` if given. Return False if the host cannot take one."""
         world = self.world
         listed = self._listed(host) or tuple(HostDisk(i, 2, i) for i in range(world.counts[host]))
         free = [

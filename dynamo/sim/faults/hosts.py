@@ -1,8 +1,7 @@
-"""Runs in which hosts have several processes.
+"""Simulation of multi-process hosts.
 
-The plan of such a run is drawn for hosts like any other one. `spread` then decides for each fault
-whether it hits a whole host or one of its processes, and for each request which process gets it.
-During the run a `SimulatedSupervisor` starts and ends the further processes.
+Plans are generated per host; `spread` then assigns each request to a process, and each fault to a
+process or a whole host. A `SimulatedSupervisor` manages the non-primary processes.
 """
 
 from __future__ import annotations
@@ -26,19 +25,19 @@ if TYPE_CHECKING:
     from dynamo.sim.world.world import World
 
 COUNTS = (1, 1, 2, 2, 2, 3)
-"""The numbers of processes that are drawn for a host."""
+"""Choices for a host's process count."""
 WHOLE = frozenset(
     ("power_cut", "relapse", "crash_many", "clock_jump", "clock_drift", "partition", "one_way")
 ).union(FIREWALLS)
-"""Kinds of faults that always hit all processes of a host."""
+"""Fault types that always affect the whole host."""
 EITHER = frozenset(("kill", "stop", "pause", "slow"))
-"""Kinds that hit all processes of a host in half of the cases. Other kinds hit one."""
+"""Fault types that affect the whole host half of the time. The rest affect one process."""
 LOOK_S = 0.25
-"""Seconds between two steps of the supervisor."""
+"""The supervisor's polling interval."""
 
 
 def spread(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
-    """Return a plan whose hosts have processes. If `links`, add no fault of a process."""
+    """Convert a plan to multi-process hosts. If `links`, add no process faults."""
     counts = {host: rng.choice(COUNTS) for host in hosts}
     counts[rng.choice(hosts[: plan.founders or None])] = rng.choice((2, 3))
     plan = attrs.evolve(plan, processes=counts, room=max(COUNTS) if plan.founders else 1)
@@ -56,10 +55,10 @@ class _Drawing:
     rng: Random
     plan: Plan
     favourites: dict[str, int]
-    """The process of each host that is chosen most often, so that faults and requests meet."""
+    """Each host's preferred process, so that faults and requests often coincide."""
 
     def more_faults(self, hosts: Sequence[str]) -> list[PlannedFault]:
-        """Draw short deaths, and new numbers of processes if the ring may change."""
+        """Generate brief kills and, if the ring may change, changes of the process count."""
         rng, made = self.rng, []
         kinds = ["kill"] * rng.randint(0, 2) + ["recount"] * rng.randint(1, 4)
         for kind in kinds:
@@ -68,13 +67,13 @@ class _Drawing:
             fault = rounded_fault(at, kind, [host], lasts, count)
             made.append(fault)
             if kind == "recount" and rng.random() < 0.4:
-                # The operator changes the number again before the ring has followed.
+                # Change the count again before the ring change has completed.
                 at = round(fault.at + fault.seconds + rng.uniform(0.3, 3.0), 3)
                 made.append(attrs.evolve(fault, at=at, amount=rng.randint(1, max(COUNTS))))
         return [fault for fault in made if self.plan.founders or fault.kind != "recount"]
 
     def aim(self, fault: PlannedFault) -> PlannedFault:
-        """Return a fault of hosts as one of processes."""
+        """Map a fault's target hosts to processes."""
         kind, hosts = fault.kind, fault.targets
         if kind in RING_KINDS:
             return fault
@@ -88,7 +87,7 @@ class _Drawing:
         return attrs.evolve(fault, targets=targets)
 
     def send(self, operation: Operation) -> Operation:
-        """Return a request to a host as one to a process."""
+        """Map an operation's target hosts to processes."""
         again = operation.again and self._one(operation.again)
         return attrs.evolve(operation, entry=self._one(operation.entry), again=again)
 
@@ -103,15 +102,14 @@ class _Drawing:
 
 @attrs.define(eq=False)
 class SimulatedSupervisor:
-    """Starts the further processes that a host is configured for, and ends those of a host that is
-    out of the ring."""
+    """Starts each host's configured non-primary processes, and kills them when the host leaves."""
 
     world: World
     processes: Processes
     oracle: Watched
 
     def look(self) -> None:
-        """Take one step for each further process, and go on doing so."""
+        """Reconcile running processes with the configuration, and reschedule this check."""
         world = self.world
         world.schedule.callLater(LOOK_S, self.look)
         for host in world.counts:
@@ -129,7 +127,7 @@ class SimulatedSupervisor:
             self._forget_disks(host)
 
     def _forget_disks(self, host: str) -> None:
-        """Take the disks off the list that have left the ring."""
+        """Remove disks that have left the ring from the host's disk list."""
         disks, layout = self.world.disks[host], self.oracle.layout
         sized = {m.name for m in (*layout.members, *layout.second_members) if m.size}
         for disk in disks.listed:
@@ -141,7 +139,7 @@ class SimulatedSupervisor:
                     del self.processes.owner[name]
 
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:
-        """Forget a process that has ended, is in no ring, and will not join with its disk."""
+        """Stop tracking a terminated process that is out of the ring and will not rejoin as is."""
         is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
         if not self.oracle.layout.knows(name) and (is_used_up or not is_wanted):
             self.oracle.goes(name)

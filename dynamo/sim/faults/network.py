@@ -1,7 +1,7 @@
-"""Faults of the network, on paths between machines and on TCP connections.
+"""Network fault injection.
 
-Faults on one path may overlap. Its state is always computed from its normal values and all active
-faults, so that the end of one fault does not end another.
+Faults on a link may overlap, so its state is always recomputed from its baseline and all active
+faults.
 """
 
 from __future__ import annotations
@@ -35,34 +35,33 @@ LINK_KINDS = {
     "udp_closed": "Datagrams to a node are lost. All else passes.",
     "client_cut": "A client's machine and a node cannot reach each other.",
 }
-"""Kinds of network faults. Their `targets` are:
+"""Network fault types. Their `targets` are:
 
-- for the first six kinds, one node with all its paths, or several nodes with the paths between
-  them;
-- for the kinds of a firewall, the processes of one host;
-- for `bridge`, the node that reaches both groups, and then one of the groups;
-- for `partition` and `one_way`, one of the two groups.
+- first six types: one node (all its links), or several (the links between them);
+- firewall types: the processes of one host;
+- `bridge`: the node that reaches both groups, followed by one group;
+- `partition` and `one_way`: one of the two groups.
 """
 
 FIREWALLS = ("port_closed", "port_refuses", "calls_blocked", "udp_closed")
-"""Kinds in which a firewall blocks a part of the traffic between one node and the others."""
+"""Fault types that block only some of a node's peer traffic."""
 
 CUTTING = frozenset(("partition", "one_way", "bridge", "client_cut"))
-"""Kinds that let nothing pass."""
+"""Fault types that block all traffic on a link."""
 
 
 class Links:
-    """The injector for faults of the network."""
+    """Injects network faults."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._on: dict[Link, dict[int, PlannedFault]] = {}
-        """The active faults of each path, by number."""
+        """Each link's active faults, by fault number."""
         self._own: dict[Link, tuple[float, float, float]] = {}
-        """The normal latency, jitter and bandwidth of each path."""
+        """Each link's baseline latency, jitter and bandwidth."""
 
     def begin(self, number: int, fault: PlannedFault) -> str:
-        """Begin a fault. Return "", or the reason why it has no effect."""
+        """Inject a fault. Return "", or the reason why it was skipped."""
         if not any(self._world.hosts[name].node for name in fault.targets):
             return f"{', '.join(fault.targets)} down"
         if fault.kind in ("reset", "half_open"):
@@ -82,7 +81,7 @@ class Links:
                 self._follow(path)
 
     def _follow(self, path: Link) -> None:
-        """Compute the state of a path from its normal values and its active faults."""
+        """Recompute a link's state from its baseline and its active faults."""
         was_blocked = path.cut or path.stalled or path.firewall
         path.latency, path.jitter, path.bandwidth = self._own[path]
         arriving, path.twice = 1.0, 0.0
@@ -111,7 +110,7 @@ class Links:
     # Targets.
 
     def _paths(self, fault: PlannedFault) -> list[Link]:
-        """Return the paths that a fault affects. Each path has one direction."""
+        """Return the one-way links that a fault affects."""
         network, nodes = self._world.network, self._world.hosts
         ips = [nodes[name].machine.ip for name in fault.targets]
         rest = [host.machine.ip for name, host in nodes.items() if name not in fault.targets]
@@ -140,7 +139,7 @@ class Links:
     # Connections.
 
     def _break(self, fault: PlannedFault) -> str:
-        """Break the connections between two nodes. Only a "reset" tells the second one."""
+        """Break the connections between two nodes. With "half_open", only the first notices."""
         network = self._world.network
         here, there = (self._world.hosts[name].machine for name in fault.targets)
         ends = network.between(here, there)

@@ -1,4 +1,4 @@
-"""The seam between the faults and `dynamo.sim.oracle.oracle.Oracle`."""
+"""The interface between the fault injectors and `dynamo.sim.oracle.oracle.Oracle`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from dynamo.kernel.ring.layout.layout import Layout
 
 
 class Watched(Protocol):
-    """The oracle, which knows the true state of the cluster, as far as faults use it."""
+    """The oracle methods that fault injectors use."""
 
     def settled(self) -> bool:
         """Return True if every replica has all the data that it should have."""
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
-        """Report a disk that lost data. `knowing`: the node can tell this by checksums."""
+        """Report that a disk lost data. `knowing` means that checksums reveal the damage."""
 
     def lags(self, row: bytes) -> bool:
-        """Return True if some owner has missed a part of this record."""
+        """Return True if an owner's replica of this record is stale."""
 
     @property
     def layout(self) -> Layout:
@@ -27,7 +27,7 @@ class Watched(Protocol):
         """Report a node that is about to join."""
 
     def goes(self, name: str) -> None:
-        """Report a node that is in no ring, and will not join any more."""
+        """Report that a node is permanently out of the ring."""
 
     def serves(self, text: str) -> None:
-        """Report a node that serves although it must not, in a sentence."""
+        """Report a violation by a removed node that is still active."""

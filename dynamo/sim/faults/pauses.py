@@ -1,11 +1,9 @@
-"""Sleeps: a node, or its network, stops for a while with unread requests in its sockets.
+"""Generates pauses of a node or its network that leave stale requests in its sockets.
 
-Meanwhile the other nodes do what the sleeping node was asked for, and the clients make newer
-changes. When the node wakes up, it finds the old requests. They must not undo the newer changes. To
-test this, clients write keys and change buckets for which other nodes ask the sleeping node first.
+Clients use keys and buckets whose primary owner is paused, and then make newer changes through
+other nodes. When the node resumes, the stale requests must not undo those changes.
 
-The same requests go with the faults in which a node runs and cannot do its part: a firewall blocks
-one of its ports, or another program fills its disk.
+The same workload accompanies gray failures: a blocked port or a completely full disk.
 """
 
 from __future__ import annotations
@@ -24,39 +22,39 @@ from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.world.plan import Script, rounded_fault
 
 SHARE = 0.3
-"""The share of runs that have sleeps."""
+"""Fraction of runs with pauses."""
 
 NAMESPACE = b"buckets!"
-"""Nodes ask each other about a bucket in the order in which this namespace ranks them."""
+"""The ring namespace in which bucket names are hashed to choose their coordinator."""
 
 NAPPING = "nap"
-"""Prefix for the names of buckets that are changed around a sleep."""
+"""Name prefix of the buckets that are changed around a pause."""
 
 TIMEOUTS_S = (0.15, 0.3, 1.0, 2.0, 5.0, 10.0)
-"""Time-outs of the nodes. Sleeps that are a little longer than one of them find the most bugs."""
+"""The nodes' internal timeouts. Pauses that slightly exceed one find the most bugs."""
 SHORTEST_S, LONGEST_S = 0.1, 60.0
 
 KINDS = ("pause", "pause", "pause", "pause", "hold", "hold", "disk_stalled")
-"""The faults that are sleeps. The more common ones are listed more often."""
+"""Pause fault types, repeated for weighting."""
 HINDRANCES = (*FIREWALLS, "port_closed", "stream_stall", "disk_filled", "disk_filled")
-"""The faults of a node that stays awake."""
+"""Gray failure types, in which the node keeps running."""
 HINDERED_SHARE = 0.3
-"""The share of runs that have such faults. No run has both these and sleeps."""
+"""Fraction of runs with gray failures instead of pauses."""
 PATIENCE_S = (0.2, 0.5, 1.0, 2.5)
-"""Seconds after which a client gives up a request."""
+"""Choices for the client timeout."""
 KEYS = 5
-"""Keys that are written around each sleep."""
+"""Number of keys written around each pause."""
 KEY_BUCKETS = ("plain", "latest", "latest", "strict", "single", "fast")
 BEFORE_S = 1.5
-"""Clients prepare keys and buckets up to so many seconds before a sleep."""
+"""Maximum lead time for creating keys and buckets before a pause."""
 LAST_S = 8.0
-"""Seconds at the end of a run in which no sleep begins."""
+"""No pause starts this close to the end of a run."""
 REPEATED = ("put", "delete")
-"""Kinds of requests with an idempotency key, by which a node recognises a retry."""
+"""Operation types that can be retried with an idempotency key."""
 
 
 def choose_kinds(rng: Random, *, links: bool) -> tuple[str, ...]:
-    """Draw the kinds of faults that a run has, if any. If `links`, no disk is filled."""
+    """Choose pauses, gray failures or neither for a run. If `links`, no disk is filled."""
     drawn = rng.random()
     if drawn < SHARE:
         return KINDS
@@ -75,7 +73,7 @@ def draw(
     kinds: Sequence[str] = KINDS,
     first: int = 1,
 ) -> Script:
-    """Draw the sleeps of a run on the members `names`, and what clients do meanwhile."""
+    """Generate pauses of the members `names`, with concurrent client operations."""
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
     story = _Story(rng, names, clients, first, ring)
     at = rng.uniform(BEFORE_S, 0.4 * seconds)
@@ -83,29 +81,29 @@ def draw(
         lasts = _length(rng)
         story.sleep(at, lasts, kinds)
         at += lasts + rng.uniform(10.0, 40.0)
-    # After `seconds`, the state of the cluster is checked, so nobody may write any more.
+    # Drop operations that would overlap the final checks.
     story.operations = [operation for operation in story.operations if operation.at < seconds]
     return story
 
 
 def _length(rng: Random) -> float:
-    """Draw how long a sleep lasts, in seconds."""
+    """Choose the duration of a pause, in seconds."""
     if rng.random() < 0.7:
         return rng.choice(TIMEOUTS_S) * rng.uniform(1.0, 1.5)
     return between(rng, SHORTEST_S, LONGEST_S)
 
 
 class _Story(Script):
-    """The plan for one run: sleeps, and the operations of clients around them."""
+    """Builds a run's pauses and the client operations around them."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int, ring: Ring):
         super().__init__(rng, names, clients, first)
         self._ring = ring
         self._stems = count(1)
-        """The numbers in the names of new keys and buckets."""
+        """Counter for unique key and bucket names."""
 
     def sleep(self, at: float, lasts: float, kinds: Sequence[str]) -> None:
-        """Add a sleep of one node, and clients whose requests need that node."""
+        """Add a pause of a random node, and operations that depend on that node."""
         sleeper, kind = self.rng.choice(self.names), self.rng.choice(kinds)
         self.faults.append(rounded_fault(at, kind, [sleeper], lasts))
         for _ in range(KEYS):
@@ -113,10 +111,7 @@ class _Story(Script):
         self._change_bucket(at, lasts, sleeper)
 
     def _write_key(self, at: float, lasts: float, sleeper: str) -> None:
-        """Add writes to a key whose first owner sleeps.
-
-        The client gets a late answer or gives up. Then it writes the same key through another node.
-        """
+        """Add a write whose primary owner is paused, followed by overwrites through other nodes."""
         rng, bucket = self.rng, self.rng.choice(KEY_BUCKETS)
         blind = bucket == "latest" or rng.random() < 0.6
         key, others = self._key(bucket, "f/" if blind else KNOWN, sleeper)
@@ -143,10 +138,7 @@ class _Story(Script):
         self._add(at=woken, kind="get", entry=rng.choice(self.names), **what)
 
     def _change_bucket(self, at: float, lasts: float, sleeper: str) -> None:
-        """Add requests that delete a bucket, create it again and write to it.
-
-        The sleeping node is the one that coordinates changes of this bucket.
-        """
+        """Delete, recreate and write to a bucket whose coordinator is paused."""
         rng, name = self.rng, self._bucket(sleeper)
         what = {"client": self.any_client(), "bucket": name}
         others = [node for node in self.names if node != sleeper]
@@ -167,20 +159,16 @@ class _Story(Script):
         do(at + lasts + rng.uniform(0.5, 3.0), "get", rng.choice(self.names))
 
     def _asked(self, others: Sequence[str], sleeper: str, share: float) -> tuple[str, float]:
-        """Draw the node that a client sends its request to, and the client's patience in seconds.
+        """Choose a request's coordinator and client timeout (0 for the default).
 
-        With the probability `share` it is the sleeping node itself. Then the client always gives
-        up. Otherwise the patience may be 0, which means that the client waits as long as others do.
+        With probability `share`, choose the paused node, with a short timeout.
         """
         if self.rng.random() < share:
             return sleeper, self.rng.choice(PATIENCE_S)
         return self.rng.choice(others), self.rng.choice((0.0, *PATIENCE_S))
 
     def _key(self, bucket: str, prefix: str, first: str) -> tuple[str, list[str]]:
-        """Return a new key whose first owner is `first`, and the nodes that do not own the key.
-
-        These have to ask an owner. If all nodes own the key, return the other owners instead.
-        """
+        """Return a new key with primary owner `first`, and its non-owners, or else other owners."""
         bucket_id = Bucket(bucket, generation=1).bucket_id
         while True:
             key = f"{prefix}nap{next(self._stems)}"
@@ -200,6 +188,5 @@ class _Story(Script):
         return self._ring.ranking(self._ring.partition(bucket_id, key.encode()))
 
     def _add(self, *, at: float, kind: str, **what: Any) -> int:
-        """Add an operation and return its number."""
         size = self.rng.randint(*SMALL) if kind in ("create", "put", "update") else 0
         return self.add(at, kind, size=size, **what)

@@ -1,8 +1,7 @@
-"""Faults of machines: processes that end, pause or are slow, and clocks that are wrong.
+"""Injects process crashes, pauses, slowness and clock skew.
 
-While a fault keeps a node down, no other fault may start or stop the node. At the end of the fault
-it is started again, as a service manager would do. If it does not start, this is tried again and
-again.
+While one fault holds a node down, no other may start or stop it. Afterwards the node is restarted,
+with retries, as by a service manager.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ PROCESS_KINDS = {
 }
 
 RESTART_S = 1.0
-"""Seconds after which a node is started again if it has ended or did not start."""
+"""Restart delay after an exit or a failed start."""
 
 
 class Processes:
-    """The injector for faults of machines. It calls `changed` when a node was started."""
+    """Injects process and clock faults. Calls `changed` after starting a node."""
 
     def __init__(self, world: World, changed: Callable[[], None]) -> None:
         self._world = world
@@ -46,10 +45,10 @@ class Processes:
         self._starts: dict[tuple[int, str], int] = {}
         """The value of `Host.starts` when a fault began, which identifies the process it hit."""
         self._asked: dict[str, int] = {}
-        """The same for each node that was asked to stop."""
+        """The value of `Host.starts` when each node was asked to stop."""
 
     def free(self, fault: PlannedFault) -> list[Host]:
-        """Return the targets of a fault that run and that no other fault takes down."""
+        """Return a fault's targets that are running and not being stopped by another fault."""
         hosts = [self._world.hosts[name] for name in fault.targets]
         return [
             host
@@ -58,7 +57,7 @@ class Processes:
         ]
 
     def begin(self, number: int, fault: PlannedFault) -> str:
-        """Begin a fault. Return "", or the reason why it has no effect."""
+        """Inject a fault. Return "", or the reason why it was skipped."""
         hosts = self.free(fault)
         if not hosts or (len(hosts) < 2 and fault.kind == "crash_many"):
             return f"{', '.join(fault.targets)} down"
@@ -86,10 +85,7 @@ class Processes:
                 schedule.callLater(again, self._come_back, number, host.name, fault.amount)
 
     def take_down(self, number: int, name: str, how: str, amount: float = 1.0) -> None:
-        """End a node's process, and keep it down for the fault `number` until `let_up`.
-
-        `how` is the kind of fault.
-        """
+        """Terminate a node by the fault type `how`, and keep it down until `let_up(number)`."""
         self.owner[name] = number
         if how == "stop":
             self._asked[name] = self._world.hosts[name].starts
@@ -122,12 +118,12 @@ class Processes:
         self.let_up(number)
 
     def let_up(self, number: int) -> None:
-        """Start the nodes again that this fault keeps down."""
+        """Restart the nodes that fault `number` holds down."""
         for name in [name for name, owner in self.owner.items() if owner == number]:
             del self.owner[name]
             host = self._world.hosts[name]
             if host.node is not None and self._asked.get(name) == host.starts:
-                self._world.kill(name)  # it has not stopped in time
+                self._world.kill(name)  # The graceful shutdown timed out.
             self.rise(name)
 
     def rise(self, name: str) -> None:
@@ -163,7 +159,7 @@ class Processes:
             machine.resume()
 
     def _set_clock(self, host: Host) -> None:
-        """Set a wall clock right, except for the errors that active faults still cause."""
+        """Reset a wall clock, then reapply the skew and drift of its active faults."""
         drifts = jump = 0.0
         for fault in self._on.values():
             if host.name in fault.targets:

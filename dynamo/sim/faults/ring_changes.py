@@ -1,10 +1,8 @@
-"""Changes of the ring during a run: nodes that join, leave, are removed or replaced, or change
-weight.
+"""Injects ring changes: hosts join, leave, are removed or replaced, or change weight.
 
-They are planned like faults, although they are none, so that they happen while other things fail.
-An operator requests each change over HTTP, and repeats the request until it is accepted or the
-planned time is over. A change that has begun then continues by itself. The ring always keeps at
-least `STAYING_MIN` hosts. Each change concerns a host with all its processes.
+They are scheduled like faults, so that they overlap with failures. A simulated operator retries
+each HTTP request until it is accepted or its planned duration expires. An accepted change then
+continues by itself.
 """
 
 from __future__ import annotations
@@ -42,44 +40,43 @@ COMING = frozenset(("join", "rejoin"))
 GOING = frozenset(("leave", "remove"))
 
 ACCEPTED = (200, 202)
-"""Statuses of an answer to a change that a node has accepted."""
 STAYING_MIN = 3
-"""Hosts that the ring keeps at least."""
+"""Minimum number of hosts in the ring."""
 LOOK_S = 0.5
-"""Seconds between two steps of the operator."""
+"""The operator's polling interval."""
 ASK_S = 6.0
-"""Seconds after which the operator gives up a request."""
+"""The operator's request timeout."""
 LINGER_S = 12.0
-"""Seconds for which a node may still act on a request after the operator gave up."""
+"""How long a timed-out operator request may still take effect."""
 BACK_S = 8.0
-"""Seconds for which a removed node is watched after it came back with its old disk."""
+"""How long a removed node is monitored after restarting with its old disk."""
 
 
 @attrs.define(eq=False)
 class _Change:
-    """A change of the ring that was begun in this run."""
+    """The progress of one injected ring change."""
 
     fault: PlannedFault
     layout: int
     """The version of the layout when the change began."""
     over: bool = False
-    """True if the planned time is over."""
+    """True once the planned duration has expired."""
     accepted: bool = False
     cancelled: bool = False
     asking: bool = False
-    """True if a request of the operator waits for its answer."""
+    """True while an operator request is in flight."""
     back_since: float | None = None
     """The time at which a removed node came back with its old disk."""
     hints: tuple[bytes, ...] = ()
     """Keys of the hints that a removed node had on its disk when it came back."""
     ended: float = float("inf")
-    """The time at which the planned time was over."""
+    """When the planned duration expired."""
 
 
 class Rings:
-    """The operator who changes the ring, and who checks that removed nodes do not serve.
+    """Injects ring changes, and checks that removed nodes serve no requests.
 
-    `links_well()` returns True if the network has no faults.
+    `links_well()` returns True if no network fault is active.
     """
 
     def __init__(
@@ -96,7 +93,7 @@ class Rings:
         self._caller: HttpClient | None = None
 
     def begin(self, number: int, fault: PlannedFault) -> str:
-        """Begin a change. Return "", or the reason why it has no effect."""
+        """Start a ring change. Return "", or the reason why it was skipped."""
         if not self._world.changing:
             return "the ring does not change in this run"
         change = _Change(fault, self._oracle.layout.version)
@@ -108,7 +105,7 @@ class Rings:
         return why_not
 
     def end(self, number: int) -> None:
-        """End the planned time of a change. The operator then requests nothing more."""
+        """Stop sending requests for a ring change whose planned duration has expired."""
         change = self._on.get(number)
         if change is None or change.over:
             return
@@ -188,7 +185,8 @@ class Rings:
         return ""
 
     def _is_going(self, name: str) -> bool:
-        """Return True if a member leaves or is removed, or if a late request may still do that."""
+        """Return True if a member is leaving or being removed, or a delayed request may cause
+        it."""
         now = self._world.schedule.now
         return any(
             change.fault.kind in GOING
@@ -202,7 +200,7 @@ class Rings:
         there = [host for host in layout.hosts if self._world.hosts[host].node is not None]
         return 2 * len([n for n in there if n != name]) > len(layout.hosts)
 
-    # Steps of the operator while a change lasts.
+    # Driving a change in progress.
 
     def _look(self, number: int) -> None:
         change = self._on[number]
@@ -318,11 +316,8 @@ class Rings:
         self._send(host.name, page, answered)
 
     def _must_not_tell(self, change: _Change, host: Host) -> None:
-        """Report a removed node that delivers its old hints.
-
-        The others may have deleted these files and purged the tombstones since. An old hint would
-        bring such a file back.
-        """
+        """Report a removed node that delivers its old hints, which could resurrect deleted
+        files."""
         told = set(change.hints) - set(_hints(host))
         if told and change.back_since is not None and host.name in self._world.absent:
             change.hints = ()
@@ -331,7 +326,7 @@ class Rings:
                 f"{len(told)} of its hints"
             )
 
-    # Requests of the operator.
+    # Operator requests.
 
     def _ask(
         self, name: str, path: bytes, told: dict[str, Any], then: Callable[[Response], None]

@@ -1,11 +1,7 @@
-"""Scenarios: planned combinations of faults and requests that chance rarely produces.
+"""Scripted combinations of faults and requests that random scheduling rarely produces.
 
-Most bugs in hinted handoff and in changes of the ring need several events in the right order. For
-example, a node is cut off, then the ring changes, clients write meanwhile, and the node comes back
-at the right moment. Independent random faults seldom meet like this.
-
-Some seeds therefore have a scenario instead of random faults. It is repeated until the end of the
-run, with random variations.
+Bugs in hinted handoff and ring changes usually need several events in a specific order. Some seeds
+therefore repeat a scenario, with random variations, instead of using independent faults.
 """
 
 from __future__ import annotations
@@ -21,14 +17,13 @@ from dynamo.sim.faults.ring_changes import STAYING_MIN
 from dynamo.sim.world.plan import Script, rounded_fault
 
 RETURNING_SHARE = 0.25
-"""The share of the scenario "returning" among runs whose ring does not change."""
+"""Probability of the "returning" scenario in runs with a fixed ring."""
 SHARES = {"absent": 0.3, "follower": 0.1, "rivals": 0.1}
-"""The shares of scenarios among runs whose ring changes."""
+"""Scenario probabilities in runs with ring changes."""
 STAGED_SHARES = {"orphans": 0.03, "stalled": 0.03}
-"""The shares of further scenarios among these runs. They take precedence over `SHARES`."""
+"""Probabilities of additional ring change scenarios, which take precedence over `SHARES`."""
 PARTITIONS = {"orphans": 16}
-"""The number of partitions for scenarios that need few. Then some nodes are not affected by a
-change of the ring."""
+"""Partition count overrides. With few partitions, a ring change leaves some nodes unaffected."""
 
 SITUATIONS = {
     "absent": "A member is down or cut off before the ring changes, and comes back after it.",
@@ -44,11 +39,11 @@ SITUATIONS = {
 
 ALL = ("plain", "strict", "wide", "fast", "single")
 LAST_S = 34.0
-"""Seconds at the end of a run in which "absent" does not begin another round."""
+"""The "absent" scenario starts no new round this close to the end of a run."""
 KEYS, MANY_KEYS = 8, 40
-"""Different keys that the clients use in one round."""
+"""Number of distinct keys per round."""
 ZONE, COPIES = "z1", 3
-"""The zone of every node, and the number of copies of every ring, by the nodes' configuration."""
+"""The zone and replication factor in every simulated node's configuration."""
 AGREEING_MIN = 5
 """The smallest ring that keeps a majority if two members are down."""
 
@@ -58,8 +53,7 @@ def situation(seed: int, changes: bool) -> str:
     rng = Random(f"{seed}:situation")
     if not changes:
         return "returning" if rng.random() < RETURNING_SHARE else ""
-    # These are drawn with a generator of their own. So a change of their shares does not give other
-    # seeds other scenarios.
+    # A separate generator keeps the other seeds' scenarios stable if these probabilities change.
     shares, dice = STAGED_SHARES, Random(f"{seed}:chosen scenes")
     staged = dice.choices(("", *shares), (1.0 - sum(shares.values()), *shares.values()))[0]
     return staged or rng.choices(("", *SHARES), (1.0 - sum(SHARES.values()), *SHARES.values()))[0]
@@ -75,11 +69,9 @@ def draw(
     seconds: float,
     links: bool,
 ) -> Script:
-    """Draw the scenario `what`, a key of `SITUATIONS`. Its faults are in the order of their begin.
+    """Generate the scenario `what`, a key of `SITUATIONS`, with operations numbered from 0.
 
-    `founders` is the number of nodes that are in the ring from the start, or 0 for all. If `links`,
-    draw no faults in which a node ends before it has handed its data over. Operations are numbered
-    from 0.
+    `founders` is the initial ring size, or 0 for all nodes. If `links`, no node is killed.
     """
     stage = _Stage(rng, list(names), founders or len(names), clients, seconds, links)
     getattr(stage, what)()
@@ -88,7 +80,7 @@ def draw(
 
 
 class _Stage(Script):
-    """The plan while it is drawn. It has one method for each scenario."""
+    """A plan builder with one method per scenario."""
 
     def __init__(
         self,
@@ -104,7 +96,6 @@ class _Stage(Script):
         self._seconds = seconds
         self._links = links
         self._round = 0
-        """The number of repetitions of the scenario."""
 
     # The scenarios, which `SITUATIONS` explains.
 
@@ -159,10 +150,9 @@ class _Stage(Script):
             self._round += 1
 
     def orphans(self) -> None:
-        """Leave the only copy of some keys in hints, and take their owner out of the ring.
+        """Leave some keys stored only on a fallback, then remove their owner from the ring.
 
-        The node that holds the hints does not own these keys. It must deliver them to the new
-        owners, either before the old owner leaves, or when it is back itself.
+        The fallback must redirect its hints to the new owners.
         """
         rng, at = self.rng, self.rng.uniform(2.0, 4.0)
         # With more members, it is more likely that some are not affected when one leaves.
@@ -172,7 +162,7 @@ class _Stage(Script):
             gone, keeper = rng.choice(self._unconcerned() or [tuple(rng.sample(self._inside, 2))])
             rest = [name for name in self._inside if name not in (gone, keeper)]
             if self._links or not self._round % 2:
-                # The writes begin when the cut-off node counts all others as dead.
+                # Start writing once the isolated node considers all others dead.
                 self._fault(at, "partition", (keeper,), rng.uniform(18.0, 20.0))
                 self._writes(at + 9.0, 8.0, 70, [keeper], ("single", "fast", "plain"), MANY_KEYS)
                 self._change(at + 4.0, [gone], ("leave",))
@@ -188,10 +178,9 @@ class _Stage(Script):
             self._round += 1
 
     def _unconcerned(self) -> list[tuple[str, ...]]:
-        """Return pairs of members of which the second is not affected if the first leaves.
+        """Return (leaver, bystander) pairs in which the bystander's N=1 partitions do not change.
 
-        The second then neither gains nor loses keys that have a single copy. So the change of the
-        ring does not wait for it.
+        The ring change then does not wait for the bystander.
         """
         now = self._firsts(self._inside)
         found: list[tuple[str, ...]] = []
@@ -203,23 +192,23 @@ class _Stage(Script):
         return found
 
     def _firsts(self, names: Sequence[str]) -> list[str]:
-        """Return the first owner of each partition in a ring of these members."""
+        """Return the primary owner of each partition in a ring of these members."""
         partitions = PARTITIONS["orphans"]
         ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
         return [ring.ranking(partition)[0] for partition in range(partitions)]
 
     def stalled(self) -> None:
-        """Stall the disk of a member that has just proposed a change of the ring, or that writes.
+        """Stall a member's disk while it proposes a ring change or coordinates writes.
 
-        Its change may be decided, but it cannot announce it. The others only learn of it from the
-        members that voted. Its writes use the old ring and arrive late.
+        The member cannot announce its decided change, so others must learn it from the acceptors.
+        Its writes use the old ring and arrive late.
         """
         rng, at = self.rng, self.rng.uniform(2.0, 6.0)
         while at + 20.0 < self._seconds and len(self._inside) > STAYING_MIN:
             who, other = rng.sample(self._inside, 2)
             self._fault(at, "disk_stalled", (who,), rng.uniform(3.0, 4.5))
             if self._round % 2:
-                # Both members cancel their leaving soon after.
+                # Both decommissions are cancelled shortly afterwards.
                 self._fault(at - 0.4, "leave", (who,), 8.0, 0.1 * rng.random())
                 self._fault(at + rng.uniform(0.0, 1.0), "leave", (other,), 8.0, 0.1 * rng.random())
             else:
@@ -248,20 +237,17 @@ class _Stage(Script):
             at += rng.uniform(7.0, 11.0)
 
     def _interrupt(self, at: float, who: str, rest: Sequence[str]) -> None:
-        """Pause a member while it receives its hints.
-
-        Its disk stalls first, so it acknowledges them only when the others count it as down again.
-        """
+        """Stall and pause a member during hinted handoff, so it acks after being marked down."""
         begins = at + self.rng.uniform(0.5, 2.5)
         ends = begins + 3.0
         self._fault(at - 0.3, "disk_stalled", (who,), ends + 0.1 - at + 0.3)
         self._fault(begins, "pause", (who,), 3.0)
         self._outage(begins + 1.5, 1.5, 14, rest)
 
-    # Parts of the scenarios.
+    # Building blocks.
 
     def _kinds(self, but: str = "") -> tuple[str, ...]:
-        """Return the kinds of changes that are possible now, except `but`."""
+        """Return the ring change types that are currently possible, excluding `but`."""
         going = [k for k in ("leave", "remove", "remove") if k != but]
         many = len(self._inside) > STAYING_MIN
         found = [*(going if many else ()), *(("join",) if self._outside else ())]
@@ -270,7 +256,7 @@ class _Stage(Script):
     def _change(
         self, at: float, among: Sequence[str], kinds: Sequence[str], most: int = 2
     ) -> list[str]:
-        """Add a change of one of these kinds. Return the members that it takes out of the ring."""
+        """Add a random ring change from `kinds`, and return the members that it removes."""
         rng = self.rng
         if not kinds or not among:
             return []
@@ -302,7 +288,7 @@ class _Stage(Script):
         buckets: Sequence[str] = ALL,
         keys: int = KEYS,
     ) -> None:
-        """Add writes of clients that have read the key before, and send its context."""
+        """Add creates, updates and deletes that carry a causal context."""
         rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}{self._round}scene{rng.randrange(keys)}"
@@ -310,7 +296,7 @@ class _Stage(Script):
             self._do(at + rng.uniform(0.0, span), kind, rng.choice(entries), buckets, key)
 
     def _outage(self, at: float, span: float, count: int, entries: Sequence[str]) -> None:
-        """Add writes to the same few keys in every round, by clients that have not read them."""
+        """Add creates and deletes on a few keys that all rounds share."""
         rng = self.rng
         for _ in range(count):
             key = f"{KNOWN}away{rng.randrange(KEYS)}"

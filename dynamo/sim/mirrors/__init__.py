@@ -1,5 +1,4 @@
-"""Two simulated clusters with a mirror, on days when one is put back, emptied or written to.
+"""Simulates mirroring between two clusters under rollbacks, wipes and failovers.
 
-python -m dynamo.sim.mirrors --seeds 300
-python -m dynamo.sim.mirrors --seed 7       shows each step
+Run `python -m dynamo.sim.mirrors --seeds 300`, or `--seed 7` to print each step.
 """

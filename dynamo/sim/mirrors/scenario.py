@@ -1,11 +1,9 @@
-"""One run: clients write, sites are put back and emptied, and no mirror may lose a content.
+"""Checks that mirroring loses no data while sites are rolled back, wiped or failed over.
 
-Each content is unique. The sites *owe* it from its acknowledgement until a client replaces or
-deletes it at a site that has it, or until a fault takes the only site that has it. The promises:
-
-- Each content that is owed is at one of the sites.
-- A mirror holds no file unless a site was put back or rebuilt, or the other was written to.
-- After `resume --fetch`, a mirror catches up, and has a copy of each file.
+- Every acknowledged body exists on some site, until a client overwrites or deletes it on a site
+  that has it, or a fault destroys the only site that has it.
+- A mirror holds back files only after a rollback, a rebuild or writes to the target.
+- After `resume --fetch`, the mirror catches up and has every file.
 """
 
 from __future__ import annotations
@@ -24,10 +22,10 @@ from dynamo.sim.world.tally import Tally
 
 KEYS = "abcd"
 FAULTS = 3
-"""Faults in one run."""
+"""Number of faults per run."""
 
 SKEW_S = 0.2
-"""Seconds within which either of two sites' changes may count as the later one."""
+"""Changes on different sites within this interval may be ordered either way."""
 
 _VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 _ENCRYPTION = (
@@ -39,13 +37,13 @@ _ENCRYPTION = (
 
 @attrs.frozen
 class Setup:
-    """The kind of a run."""
+    """The randomly chosen configuration of a run."""
 
     size: int
-    """Nodes of the first site."""
+    """Number of nodes in the source site."""
 
     way: str
-    """`offers`, `both ways`, or `labels` if the second site is treated as any S3 store."""
+    """`offers` (native protocol), `both ways` (bidirectional) or `labels` (generic S3 target)."""
 
     bucket: str
     """`plain`, `versions` or `siblings`."""
@@ -55,12 +53,12 @@ class Setup:
 
 
 class BadDays:
-    """The run of one seed. `say` gets a line for each step."""
+    """The mirror simulation for one seed. `say` receives a line for each step."""
 
     def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
         self.rng = rng = Random(f"{seed}:mirrors")
         size, way = rng.choice((1, 1, 1, 3)), rng.choice(("offers", "labels") * 2 + ("both ways",))
-        # S3 shows only one sibling, and several nodes that are put back may make more.
+        # S3 shows only one sibling, and rolling back several nodes may create more.
         kinds = ("plain", "plain", "versions") + ("siblings",) * (size == 1 and way != "both ways")
         self.setup = Setup(size, way, rng.choice(kinds))
         self.world = TwoClusters(seed, size)
@@ -69,15 +67,15 @@ class BadDays:
         self.happened = Counter[str]()
         self._say = say or (lambda line: None)
         self._owed: dict[str, tuple[str, str]] = {}
-        """The key and the text of each content, by its ETag."""
+        """The key and description of each body that must survive, by ETag."""
         self._changed: dict[tuple[MirrorSite, str], float] = {}
         """The time of the last change of each file at each site."""
         self._may_hold = False
 
     def play(self) -> None:
-        """Play the run. Raise `BrokenPromise` if a promise is broken."""
+        """Run the scenario. Raise `BrokenPromise` on a violation."""
         tally = Tally()
-        # The garbage of killed nodes must not run while the log is read.
+        # Finalizers of killed nodes must not run while logs are being checked.
         gc.disable()
         try:
             with watching_logs(self.world, tally):
@@ -122,7 +120,7 @@ class BadDays:
         if self.setup.bucket == "versions":
             site.insist("PUT", f"/{BUCKET}?versioning", _VERSIONING)
         if self.setup.way == "labels" and site is self.there:
-            # A bucket that encrypts more than its original takes no offers.
+            # Stricter encryption on the target forces the generic S3 protocol.
             site.insist("PUT", f"/{BUCKET}?encryption", _ENCRYPTION)
 
     def _mirrors(self) -> list[tuple[MirrorSite, MirrorSite]]:
@@ -163,11 +161,12 @@ class BadDays:
     def _is_replaced(
         self, etag: str, key: str, site: MirrorSite, had: list[tuple[str, str, str]]
     ) -> bool:
-        """Return True if a change of a file ends a content. The site `had` these versions."""
+        """Return True if changing `key` supersedes the body `etag`. `had` lists the site's
+        versions."""
         owed_key, text = self._owed[etag]
         if owed_key != key or any(etag == each[2] for each in had):
             return owed_key == key
-        # Where clients write at the target too, the later write wins.
+        # When clients also write to the target, the last write wins.
         is_from_other = not text.startswith(site.url)
         return is_from_other and (site is self.there or self.setup.way == "both ways")
 
@@ -177,7 +176,7 @@ class BadDays:
     # Faults.
 
     def _take_snapshots(self, site: MirrorSite) -> None:
-        """Copy the data directories one after the other, while clients go on."""
+        """Snapshot a site's data directories one at a time, with client writes in between."""
         for name in site.names:
             self._note(f"{name} is copied")
             self.world.kill(name)
@@ -187,7 +186,7 @@ class BadDays:
                 self._change(site)
 
     def _lose(self, site: MirrorSite, what: str) -> None:
-        """Kill a site that is about to lose its data. Only the other one still owes anything."""
+        """Kill a site that is about to lose its data, and exempt bodies that exist only there."""
         self._note(f"{site.names[0]} is {what}")
         self.happened[f"sites {what}"] += 1
         site.kill()
@@ -242,7 +241,7 @@ class BadDays:
     # Checks.
 
     def _check(self) -> None:
-        # A mirror may move a content while the sites are asked.
+        # List the source twice, since a mirror may move a body between the listings.
         present = self.here.etags() | self.there.etags() | self.here.etags()
         for etag, (key, text) in self._owed.items():
             if etag not in present:
@@ -257,7 +256,7 @@ class BadDays:
             self.happened["checks with held files"] += bool(state["held"])
 
     def _fetch(self) -> None:
-        """Let the mirrors bring back what they hold, and catch up."""
+        """Run `resume --fetch` on each mirror, and wait for it to catch up."""
         sources = [source for source, _ in self._mirrors()]
         for source in sources:
             self._note(f"{source.names[0]} fetches")

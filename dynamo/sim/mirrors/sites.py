@@ -1,4 +1,4 @@
-"""Two clusters in one simulated world, and what clients and operators do with each."""
+"""Two clusters in one simulated world, with client and operator helpers for each."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from dynamo.text.xml_tree import read_tree
 BUCKET = "box"
 
 PATIENCE_S = 60.0
-"""Seconds for which a cluster may be unable to answer."""
+"""Maximum time for which a cluster may be unavailable."""
 
 
 class BrokenPromise(Exception):
-    """A promise of mirrors that a run has broken."""
+    """A mirroring guarantee was violated."""
 
 
 class TwoClusters(World):
@@ -78,7 +78,7 @@ class MirrorSite:
             self.world.kill(name)
 
     def until(self, is_done: Callable[[], bool], complaint: str) -> None:
-        """Let time pass until something is true. Raise `BrokenPromise` if that takes too long."""
+        """Advance time until `is_done()`. Raise `BrokenPromise` on timeout."""
         if not self.world.run_until(is_done, 0.3, PATIENCE_S):
             raise BrokenPromise(f"{complaint} within {PATIENCE_S:g} s.")
 
@@ -92,7 +92,7 @@ class MirrorSite:
         return self.ask(method, path, body, at=at) if answer.stale else answer
 
     def insist(self, method: str, path: str, body: bytes = b"") -> Response:
-        """Send a request until it succeeds, or finds nothing."""
+        """Retry a request until it succeeds or returns 404."""
         end = self.world.schedule.now + PATIENCE_S
         while not (200 <= (answer := self.ask(method, path, body)).status < 300):
             if answer.status == 404:
@@ -105,7 +105,7 @@ class MirrorSite:
         return answer
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        """Return the JSON of a request that is sent until it succeeds."""
+        """Send a JSON request with retries, and return the decoded response."""
         sent = b"" if body is None else msgspec.json.encode(body)
         return msgspec.json.decode(self.insist(method, path, sent).body)
 
@@ -119,21 +119,21 @@ class MirrorSite:
         ]
 
     def etags(self) -> set[str]:
-        """Return the ETags of all contents."""
+        """Return the ETags of all object versions."""
         return {etag for _, _, etag in self.list_versions()}
 
     def mirror_to(self, other: MirrorSite) -> None:
-        """Add the mirror of the bucket, or add it again."""
+        """Configure the bucket to be mirrored to `other`. May be repeated."""
         self.call("PUT", "/v1/remotes/other", {"url": other.url})
         self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
 
     def ask_mirror(self, verb: str, body: object) -> Any:
-        """Return the answer to `resume` or `verify`."""
+        """Run the mirror action `resume` or `verify`, and return the response."""
         (mirror,) = self.call("GET", "/v1/mirrors")["mirrors"]
         return self.call("POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{verb}", body)
 
     def delivery(self) -> Any:
-        """Return the state of the mirror."""
+        """Return the mirror's replication status."""
         return next(
             iter(self.call("GET", "/v1/deliveries")["deliveries"]), {"state": "", "held": 0}
         )

@@ -1,12 +1,12 @@
-"""Runs in which an operator changes a failing cluster: `python -m dynamo.sim --operator`.
+"""Simulates operator commands on a failing cluster: `python -m dynamo.sim --operator`.
 
-plan      draws the cluster, its buckets, and the sequence of faults and commands
-cluster   the machines, and the supervisor that starts and retires their processes
-folders   the disk list and the mount points of a host, for `POST /v1/disks`
-files     the client, and the files that it has stored
+plan      generates the cluster, its buckets, and a sequence of faults and commands
+cluster   the machines and their process supervisor
+folders   simulated disk lists and mount points, for `POST /v1/disks`
+files     the client and the files it has stored
 steps     injects the faults and sends the commands
-truth     the redundancy that the drives really provide
-checks    compares that with what was stored and with what is reported (I26, I27)
-remedies  follows the cluster's advice until every change has ended (I28)
-run       leads one run
+truth     computes the actual redundancy from the drives
+checks    compares that with acknowledged writes and reported redundancy (I26, I27)
+remedies  follows the cluster's advice until every change completes (I28)
+run       executes one run
 """

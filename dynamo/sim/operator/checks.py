@@ -1,4 +1,4 @@
-"""The oracle of a run with an operator: nothing is destroyed (I26), and reports are true (I27)."""
+"""Checks that operator commands lose no data (I26), and redundancy is not overstated (I27)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dynamo.sim.world.tally import Tally
 CHECK_S = 1.0
 
 REPLICATION_S = 5.0
-"""Time after its acknowledgement in which a write may still be on its way to the other owners."""
+"""Time allowed for an acknowledged write to reach the remaining owners."""
 
 
 class Checks:
@@ -26,7 +26,7 @@ class Checks:
         cluster.before_erasing = self._check_erasure
 
     def require(self, invariant: str, violation: str) -> None:
-        """Count a test of an invariant. `violation` is "" if it held."""
+        """Record one check of an invariant. `violation` is "" if it passed."""
         if violation:
             self._world.trace.add("sim", f"{invariant} is violated: {violation}")
             self._tally.broken(invariant, self._world.elapsed(), violation)
@@ -51,9 +51,9 @@ class Checks:
         return all(is_recoverable(file, rest) for file in self._files.having("stored", "damaged"))
 
     def note_corruption(self) -> None:
-        """Note the files that a flipped bit has just destroyed.
+        """Exempt the files that an injected bit flip has just made unrecoverable.
 
-        The chunks of an abandoned transfer are no replica: nothing refers to them, so they expire.
+        Unreferenced chunks from abandoned transfers do not count as replicas, since they expire.
         """
         drives = self.truth.intact(self._cluster.members())
         for file in self._files.having("stored"):
@@ -79,7 +79,7 @@ class Checks:
                 continue
             grade = report["by_partition"][ring.partition(ids[file.bucket.name], file.key.encode())]
             spare = grade["spare"]
-            if grade["state"] == "healthy":  # Without --force, a code survives as much as replicas.
+            if grade["state"] == "healthy":  # Unforced erasure coding is as durable as N replicas.
                 spare = max(spare, min(file.bucket.n, hosts, len(ring.hosts)) - 1)
             if spare >= 0 and not any(can_survive(file, each, spare) for each in (before, after)):
                 told = f"{host} reports {grade}, but {file} does not survive {spare} failures."
@@ -115,7 +115,7 @@ class Checks:
         if member not in self._cluster.given_up:
             self._check_copies(rest, f"{member} has left with")
             return
-        # A guard cannot know of corruption that no read has met.
+        # The data-loss check cannot know about latent corruption.
         written, intact = self.truth.written(rest), self.truth.intact(rest)
         for file in self._files.having("stored"):
             if is_recoverable(file, written) and not is_recoverable(file, intact):

@@ -1,7 +1,7 @@
-"""The machines of a run with an operator, and the supervisor of their processes.
+"""The machines and process supervisor of an `--operator` run.
 
-A member's data is destroyed as soon as the cluster allows it: when a guard has let the operator
-give the member up, or when it has left the ring.
+A member's data is erased as soon as the cluster permits: once its removal passes the data-loss
+check, or it has left the ring.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ANSWER_S = 30.0
 
 
 class OperatedCluster:
-    """A `World` whose processes follow the disk lists and the ring."""
+    """Wraps a `World`, starting and stopping processes to match the disk lists and the ring."""
 
     def __init__(self, world: World, chunk_bytes: int) -> None:
         self.world = world
@@ -44,17 +44,16 @@ class OperatedCluster:
         self.layout = NONE
         """The newest layout that any member has used."""
         self.powered_off: set[str] = set()
-        """Hosts."""
         self.unmounted: set[str] = set()
         self.given_up: set[str] = set()
-        """Members whose data is destroyed, although the ring may still have them."""
+        """Members whose data has been erased, although they may still be in the ring."""
         self.before_erasing: Callable[[str], None] = lambda name: None
         self._entered: set[str] = set()
         self._rng = Random(f"{world.seed}:entries")
         self._http = HttpClient(Reactor(world.client_machine("operator", 1)))
 
     def members(self) -> list[str]:
-        """Return the members whose data the cluster may count on, running or not."""
+        """Return the members whose data still exists, whether running or not."""
         return [name for name in self.world.present() if name not in self.given_up]
 
     def running_hosts(self) -> list[str]:
@@ -69,11 +68,11 @@ class OperatedCluster:
         return self._http.ask(self.world.address(host), request, head=is_head, seconds=ANSWER_S)
 
     def ask(self, host: str, method: str, path: str, body: object = None) -> Response:
-        """Send a request with a JSON body, and wait for the answer. Virtual time passes."""
+        """Send a JSON request, and advance virtual time until it completes."""
         content = b"" if body is None else msgspec.json.encode(body)
         request = request_bytes(method.encode(), path.encode(), [], content)
         while (answer := self.world.schedule.wait(self.send(host, request))).stale:
-            pass  # Each such try uses up one idle connection from before a restart.
+            pass  # Each attempt discards a stale keep-alive connection.
         told = answer.failed or f"{answer.status} {' '.join(answer.body.decode().split()):.600}"
         self.world.trace.add("operator", f"{host} {method} {path} {content.decode()}: {told}")
         return answer
@@ -84,7 +83,7 @@ class OperatedCluster:
         return msgspec.json.decode(answer.body) if answer.status == 200 else {}
 
     def why_changing(self) -> str:
-        """Return which change of the ring or of disks has not ended, or ""."""
+        """Describe an unfinished ring or disk change, or return "" if there is none."""
         if self.layout.stage != "steady":
             return f"layout {self.layout.version} is in the stage {self.layout.stage!r}"
         for name in self.world.present():
@@ -98,7 +97,7 @@ class OperatedCluster:
         return ""
 
     def start(self) -> None:
-        """Supervise now, and from now on."""
+        """Run `supervise` now and periodically."""
         self.world.schedule.callLater(SUPERVISE_S, self.start)
         self.supervise()
 
@@ -157,7 +156,7 @@ class OperatedCluster:
         if name in self.unmounted or name in self.given_up:
             return "is missing"
         node = self.world.hosts[name].node
-        is_reported = node is not None and node.view.is_disk_failing  # By the last self-check.
+        is_reported = node is not None and node.view.is_disk_failing  # As of the last self-check.
         return "fails" if node and is_reported and node.kernel.storage.disk.health.failing else ""
 
     def _give_up(self, name: str) -> None:

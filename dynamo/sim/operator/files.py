@@ -1,4 +1,4 @@
-"""The client of a run with an operator. It writes each key once, so its fate is never in doubt."""
+"""The client of an `--operator` run. It writes each key only once, so there are no conflicts."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ class File:
 
     body: bytes
     state: Literal["uncertain", "stored", "damaged", "deleted"] = "uncertain"
-    """It is `uncertain` while its last request is unacknowledged, and `damaged` if injected
-    corruption has destroyed a part of it."""
+    """`uncertain`: the last request is unacknowledged. `damaged`: lost to injected corruption."""
 
     was_damaged: bool = False
     stored_at: float = 0.0
@@ -47,7 +46,7 @@ class File:
 
 
 class ClientFiles:
-    """All files of a run, and the requests for them."""
+    """Tracks all files of a run, and sends the requests for them."""
 
     def __init__(self, cluster: OperatedCluster, buckets: Sequence[PlannedBucket]) -> None:
         self._cluster, self.buckets = cluster, buckets
@@ -70,7 +69,8 @@ class ClientFiles:
         return file
 
     async def delete(self, file: File) -> None:
-        """Try to delete a file. Only a delete with its context is sure to cover it."""
+        """Try to delete a file. Only a delete with the causal context is guaranteed to remove
+        it."""
         if not file.context:
             await self.request("HEAD", file)
         file.state = "uncertain"

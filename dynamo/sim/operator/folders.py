@@ -11,7 +11,7 @@ from dynamo.sim.world.monitored_disk import AMPLE_BYTES
 
 
 class SimulatedFolders:
-    """The `DiskFolders` of `DiskService`. Every path without a label is a new, empty disk."""
+    """An in-memory `DiskFolders`. Any unlabelled path appears as a new, empty disk."""
 
     def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
         self.listed = DiskList().put(

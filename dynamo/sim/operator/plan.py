@@ -1,7 +1,7 @@
-"""Draws a run with an operator.
+"""Generates the plan of an `--operator` run.
 
-A run is a few *episodes*. Each begins with faults, and then has a command that is likely to meet
-them. The next one often begins before the cluster has recovered.
+A plan has a few episodes, each consisting of faults and a command likely to be affected by them. An
+episode often starts before the cluster has recovered from the previous one.
 """
 
 from __future__ import annotations
@@ -32,26 +32,25 @@ KINDS = {
     "remove": "`dynamo ring remove`.",
     "set_code": "`dynamo bucket set --code`.",
 }
-"""The steps of a plan. `amount` chooses among the disks of a host, unless stated otherwise."""
+"""The step types. Unless stated otherwise, `amount` selects one of the host's disks."""
 
 CHUNK_BYTES = 8192
 """Large enough that chunks, and not rows, fill a disk."""
 
 SHAPES = {(1, 1): 5, (2, 1): 2, (3, 2): 5, (3, 3): 1, (4, 0): 5, (5, 0): 2}
-"""The weight of each kind of cluster, by its number of hosts and of hosts with disks."""
+"""Selection weights of cluster shapes, keyed by (hosts, multi-disk hosts)."""
 
 MEMBERS_MAX = 5
 DISK_SIZES = (SIZE_MIN, SIZE_MIN, 2 * SIZE_MIN)
 
 UNTIL_FIXED = 0.0
-"""The duration of a fault that lasts until the operator is told to fix it."""
+"""Marks a fault that lasts until the cluster tells the operator to fix it."""
 
 DETECTION_S = 9.0
-"""The operator waits this long before giving up a host, so that it usually counts as down."""
+"""Delay before removing a failed host, so that the failure has usually been detected."""
 
 
 def draw(seed: int) -> Plan:
-    """Return the plan of a seed."""
     rng = Random(f"{seed}:operator")
     founders, with_disks = rng.choices(list(SHAPES), list(SHAPES.values()))[0]
     hosts = [f"n{number}" for number in range(1, founders + 1)]
@@ -91,7 +90,7 @@ def _draw_buckets(rng: Random, hosts: int, has_series: bool) -> tuple[PlannedBuc
     if has_series or (hosts >= 3 and rng.random() < 0.8):
         has_two_spare = hosts > 3 and rng.random() < 0.6
         buckets.append(bucket("coded", 3, "4+2") if has_two_spare else bucket("coded", 2, "4+1"))
-    # With such a bucket the guards refuse to give up anything, so most runs have none.
+    # An N=1 bucket makes the data-loss check reject every removal, so most runs have none.
     if hosts > 1 and not has_series and rng.random() < (0.6 if hosts == 2 else 0.2):
         buckets.append(bucket("single", 1))
     return tuple(buckets)
@@ -120,7 +119,7 @@ class _Episodes:
         self.now += rng.choice((0.0, 2.0, 6.0, 12.0))
 
     def add_series_of_losses(self) -> None:
-        """Give up dead disks or hosts one after the other, mostly while repairs are paused."""
+        """Remove several failed disks or hosts in succession, usually while repairs are paused."""
         rng = self.rng
         if rng.random() < 0.8:
             self.add("pause_tasks", self.hosts, UNTIL_FIXED)

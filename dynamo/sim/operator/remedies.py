@@ -1,7 +1,7 @@
-"""Checks that every change ends, or says truly what it needs (I28).
+"""Checks that every ring or disk change completes, or correctly reports what blocks it (I28).
 
-The operator removes an obstacle only if the cluster names it and it really exists. So a change that
-is silent, blames something else, or ignores the remedy never ends.
+The operator fixes a fault only if it exists and the cluster reports it. A change that reports
+nothing, reports the wrong cause or ignores the fix therefore times out.
 """
 
 from __future__ import annotations
@@ -23,25 +23,25 @@ from dynamo.sim.world.monitored_disk import READ_ERROR
 POLL_S = 6.0
 
 STALLED_S = 24.0
-"""After so long without a remedy, the operator also reads the problems of all nodes."""
+"""Time without an applicable fix after which the operator also reads all nodes' problems."""
 
 STUCK_S = 120.0
-"""After so long without a remedy, the change counts as stuck."""
+"""Time without an applicable fix after which a change counts as stuck."""
 
 
 class Obstacle(NamedTuple):
-    """A fault that exists now."""
+    """An active fault that may block a change, and its fix."""
 
     pattern: str
-    """A regular expression for the messages that name it."""
+    """A regular expression for the cluster messages that report this fault."""
 
     remedy: Callable[[], object]
-    """Returns False if it could not be applied."""
+    """Applies the fix. Returns False on failure."""
 
 
 @attrs.define(eq=False)
 class Remedies:
-    """The operator after the last step of the plan."""
+    """Acts on the cluster's advice after the plan's last step."""
 
     cluster: OperatedCluster
     files: ClientFiles
@@ -67,7 +67,7 @@ class Remedies:
         return True
 
     def end_faults(self) -> None:
-        """End all faults, whether or not the cluster has named them."""
+        """Heal all faults, whether or not the cluster has reported them."""
         for drive in self.cluster.drives.values():
             drive.bytes_max = None
         for obstacle in list(self._list_faults()):
@@ -111,7 +111,7 @@ class Remedies:
         for file in self.files.all:
             if file.was_damaged and file.state != "deleted":
                 yield Obstacle(file.key, partial(self.delete, [file]))
-        # The operator deletes no more files while the last deletes have not freed their space.
+        # Delete no more files until the previous deletes have freed their space.
         if self._list_full() and not self._describe_unfreed():
             left = self.files.having("stored", "damaged")
             some = [file for file in left if file.bucket.code] or left[::2]

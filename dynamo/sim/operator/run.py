@@ -1,4 +1,4 @@
-"""Leads a run with an operator: store files, take the steps, finish the changes, and recover."""
+"""Executes an `--operator` run: store files, apply the steps, finish changes, verify recovery."""
 
 from __future__ import annotations
 
@@ -72,7 +72,9 @@ class OperatorRun:
             return False
         for bucket in list(buckets) * FILES_PER_BUCKET:
             world.schedule.wait(self._files.put(bucket))
-        world.run_for(self._rng.choice((0.5, 6.0, 6.0, 6.0)))  # Some runs begin amid the coding.
+        world.run_for(
+            self._rng.choice((0.5, 6.0, 6.0, 6.0))
+        )  # Some runs start while erasure coding.
         return True
 
     def _make_bucket(self, bucket: PlannedBucket) -> bool:
@@ -88,7 +90,7 @@ class OperatorRun:
         return answer.status in (200, 201)
 
     def _take_steps(self) -> None:
-        """Take the steps with their planned gaps. A slow command delays the later ones."""
+        """Execute the steps at their planned intervals. A slow command delays the later ones."""
         last = 0.0
         for step in self._plan.faults:
             self._pass_time(step.at - last)
@@ -114,7 +116,7 @@ class OperatorRun:
         checks.check_report()
 
         def is_healthy() -> bool:
-            self._remedies.end_faults()  # A process that restarts may inherit a pause.
+            self._remedies.end_faults()  # A restarted process may inherit paused tasks.
             return checks.check_report() and not cluster.why_changing()
 
         if damaged := [file for file in self._files.all if file.was_damaged]:

@@ -1,4 +1,4 @@
-"""Carries out the steps of a plan (`plan.KINDS`). No command has `force` or `accept_loss`."""
+"""Executes plan steps (`plan.KINDS`). Commands never use `force` or `accept_loss`."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ PAUSE_ODDS = {
     **dict.fromkeys(("fragments", "refill", "antientropy", "handoff", "mending"), 0.35),
     **dict.fromkeys(("transfer", "clearing", "coding", "freeing", "tombstones", "inventory"), 0.12),
 }
-"""The probability that a pause includes each task."""
+"""The probability that a `pause_tasks` step includes each task."""
 
 CODES = ("off", "2+1", "4+1", "2+2", "4+2")
 
 
 @attrs.define(eq=False)
 class Steps:
-    """The faults and commands. The method of each kind returns True if it had an effect."""
+    """Has one method per fault or command, which returns True if it had an effect."""
 
     cluster: OperatedCluster
     checks: Checks
     done: Counter[str] = attrs.field(factory=Counter)
 
     def take(self, step: PlannedFault) -> None:
-        """Carry out a step on each of its hosts. Virtual time passes during a command."""
+        """Execute a step on each target host. Commands advance virtual time."""
         world = self.cluster.world
         for host in step.targets:
             if (host in world.absent) == (step.kind == "join"):
@@ -54,7 +54,7 @@ class Steps:
 
     def _corrupt(self, host: str, step: PlannedFault) -> bool:
         if self.cluster.why_changing():
-            return False  # No protocol helps if a copy rots just after it was verified.
+            return False  # No protocol survives corruption of a replica just after verification.
         self.checks.check_copies()
         flipped = self.cluster.drives[self._member(host, step)].flip_chunk(self._dice(step))
         self.checks.note_corruption()

@@ -1,4 +1,4 @@
-"""The redundancy that the drives really provide. Nothing here asks a node or uses its rules."""
+"""Computes actual redundancy from the drives, independently of the nodes' own logic."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Contents:
 
     member: str
     records: set[bytes]
-    """The keys that have a live version, owned or held for another member."""
+    """Keys with a live version, stored as an owner or as a fallback."""
 
     fragments: dict[bytes, list[Fragment]]
     chunks: set[bytes]
@@ -32,31 +32,31 @@ class Contents:
         return file.key.encode() in self.records or file.key.encode() in self.fragments
 
     def chunks_of(self, file: File) -> set[bytes]:
-        """Return the chunks of a file and of its fragments that are here."""
+        """Return the file's data and parity chunks that are on this drive."""
         own = (each.own_chunks for each in self.fragments.get(file.key.encode(), ()))
         return self.chunks & set(file.chunks).union(*own)
 
 
 @attrs.define(eq=False)
 class Truth:
-    """Reads the drives."""
+    """A cached reader of drive contents."""
 
     drives: Mapping[str, MonitoredDrive]
     _cache: dict[str, tuple[object, Contents]] = attrs.field(factory=dict)
 
     def written(self, members: Iterable[str]) -> list[Contents]:
-        """Return the contents, with the corrupt chunks that no read has detected yet."""
+        """Return the drives' contents, including chunks with undetected corruption."""
         return [self._read(name) for name in members]
 
     def intact(self, members: Iterable[str]) -> list[Contents]:
-        """Return the contents without corrupt chunks. A read error leaves a chunk intact."""
+        """Return the drives' contents without corrupt chunks. Unreadable chunks count as intact."""
         return [
             attrs.evolve(each, chunks=each.chunks - self.drives[each.member].chunks_flipped)
             for each in self.written(members)
         ]
 
     def apparent(self, members: Iterable[str]) -> list[Contents]:
-        """Return the contents without the faults that their members have detected."""
+        """Return the drives' contents without the chunks that their members know to be bad."""
         return [
             attrs.evolve(each, chunks=each.chunks - self.drives[each.member].failed_reads)
             for each in self.written(members)
@@ -83,7 +83,8 @@ def has_record(file: File, drives: Sequence[Contents]) -> bool:
 
 
 def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
-    """Return True if these drives have a file's record, and have or can compute all its chunks."""
+    """Return True if the drives have a file's record, and can read or reconstruct all its
+    chunks."""
 
     def exists(digest: bytes) -> bool:
         return any(digest in drive.chunks for drive in drives)
@@ -103,7 +104,7 @@ def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
 
 
 def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
-    """Return True if a file is recoverable after the failure of any so many hosts."""
+    """Return True if a file is recoverable after every combination of `failures` host failures."""
     hosts = {host_of(drive.member) for drive in drives}
     return len(hosts) > failures and all(
         is_recoverable(file, [drive for drive in drives if host_of(drive.member) not in failed])
@@ -112,7 +113,7 @@ def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
 
 
 def describe(file: File, drives: Sequence[Contents]) -> str:
-    """Return as text what each drive has of a file."""
+    """Describe which parts of a file each drive stores."""
     key, found = file.key.encode(), []
     for drive in drives:
         parts = ["the record"] * (key in drive.records)

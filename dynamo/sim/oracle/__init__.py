@@ -1,8 +1,7 @@
-"""Checks a simulated run against docs/reference/consistency.md (`dynamo.sim.oracle.invariants`).
+"""Checks a simulated run against the guarantees in docs/reference/consistency.md.
 
-It compares two records of the run. `dynamo.sim.world.history` has what clients sent and received,
-and `DiskRegistry` has every commit on every disk. The oracle asks nodes only what a client may ask,
-and looks at their rings and Merkle trees.
-
-`dynamo.sim.oracle.oracle` puts the checks together.
+`invariants` defines I1, I2 and so on; `oracle` runs the checks. They compare the client history
+(`dynamo.sim.world.history`) with every disk commit (`disk_registry`). The oracle also sends client
+requests, and inspects the nodes' rings and Merkle trees. *Final checks* run after all faults are
+healed and the cluster has converged.
 """

@@ -1,7 +1,7 @@
 """Checks that requests succeed while one host is down, starting or stopping (I15).
 
-There is no grace period after a crash or a restart: a node counts from the moment it is first seen
-to be ready. Faults of links, disks and clocks, pauses and ring changes suspend the check.
+There is no grace period: a node counts as up as soon as it reports ready. Network, disk and clock
+faults, pauses and ring changes suspend the check.
 """
 
 from __future__ import annotations
@@ -18,22 +18,21 @@ BUCKETS = ("plain", "strict", "latest")
 """The buckets with N=3, R=2 and W=2."""
 
 DETECTION_S = 8.0
-"""Seconds that gossip may need to declare a silent machine dead. A request may have to wait for
-that, so it may use up a time-out that is shorter."""
+"""Time that gossip may need to declare a machine dead. Shorter request timeouts may expire."""
 
 
 @attrs.define(eq=False)
 class AvailabilityChecks:
-    """The check of each request that two of three replicas could have served."""
+    """Checks every request that two of three replicas could have served."""
 
     world: World
     live: OperationChecks
     _ready: dict[str, tuple[int, float]] = attrs.field(factory=dict)
-    """For each node, `Host.starts` of its last process that was ready, and when it first was."""
+    """For each node, the `Host.starts` of its last ready process, and when that became ready."""
     _ring_changed_at: float = float("-inf")
 
     def look(self) -> None:
-        """Note which nodes have become ready, and whether the ring changes. Call this often."""
+        """Poll node readiness and ring changes."""
         world = self.world
         for name in world.running():
             node, starts = world.node(name), world.hosts[name].starts
@@ -44,7 +43,6 @@ class AvailabilityChecks:
                 self._ready[name] = (starts, world.schedule.now)
 
     def ended(self, outcome: Outcomes) -> None:
-        """Check the result of a request."""
         if not (_needs_two_replicas(outcome) and self._had_only_crashes(outcome.begun - CALM_S)):
             return
         present = self.world.present()
@@ -73,7 +71,7 @@ class AvailabilityChecks:
         return timeout < DETECTION_S and took_s > 0.9 * timeout
 
     def _had_only_crashes(self, since: float) -> bool:
-        """Return True if no other fault has happened since that time, and no disk has lost data."""
+        """Return True if crashes were the only faults after `since`, and no disk has lost data."""
         began = self.world.only_crashes_since
         if began is None or self.live.spoiled:
             return False

@@ -1,4 +1,4 @@
-"""Checks at rest that each bucket is in the state that its last change left."""
+"""Final check that each bucket's state reflects its last creation or deletion."""
 
 from __future__ import annotations
 
@@ -9,21 +9,20 @@ from dynamo.sim.world.history import BucketChange, path
 
 
 class BucketChecks(FinalChecks):
-    """The checks that no earlier request changes a bucket after its last change."""
+    """Checks that no delayed request overrides a later bucket change."""
 
     def last_changes(self) -> None:
         """Check the last change of each bucket (I4).
 
-        If it created the bucket, the bucket exists with all files stored since. If it deleted the
-        bucket, the bucket is gone. But if clients stored files since, through nodes that were cut
-        off, the bucket exists with these files.
+        A created bucket must exist, with all files stored since. A deleted bucket must be absent,
+        unless clients have since stored files in it through partitioned nodes.
         """
         known: dict[str, BucketChange] = {}
         for bucket, changes in sorted(self.history.changes.items()):
             last = max(changes, key=lambda change: change.begun)
             others = [change for change in changes if change is not last]
             if last.outcome != "acked" or any(other.over > last.begun for other in others):
-                continue  # Nobody can say which change came last.
+                continue  # The order of the changes is ambiguous.
             if self._holds(last) and bucket not in BUCKETS:
                 known[bucket] = last
         self._read_files(known)

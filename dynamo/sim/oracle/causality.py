@@ -1,12 +1,11 @@
-"""Rules that tell from a key's history which writes may have replaced others, and which must have.
+"""Infers from a key's history which writes may, or must, have superseded others.
 
-- A write with a context replaces the versions that its client had been shown, and no others.
-- A write without a context replaces all that its coordinator holds at that moment. So it may have
-  replaced any write that began before it was over.
-- Each try is a request of its own. An answer to one try does not end another.
-- If a client gave up, nodes may still execute its try until a second after the network has
-  delivered the end of the connection. They may also never execute it.
-- If nodes execute any other write again later, this changes nothing.
+- A write with a causal context supersedes exactly the versions that its client had read.
+- A blind write supersedes all that its coordinator has, so possibly any write that began before it
+  ended.
+- Attempts are independent: a response to one does not end another.
+- A timed-out attempt may be executed until a second after the disconnect arrives, or never.
+- Re-executing any other write later has no effect.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from math import inf
 from dynamo.sim.world.history import Write
 
 Uncovered = Callable[[Write, Write], bool]
-"""Called with `u` and `v`. Returns True if `v` may be shown again although `u` replaced it."""
+"""Given writes `u` and `v`, returns True if `v` may legally reappear after `u` superseded it."""
 
 
 def may_replace(u: Write, v: Write) -> bool:
@@ -30,8 +29,7 @@ def may_replace(u: Write, v: Write) -> bool:
 
 
 def owed(writes: Sequence[Write]) -> list[Write]:
-    """Return the acknowledged versions of a key that no write can have replaced. Reads must show
-    them."""
+    """Return the acknowledged writes that nothing can have superseded, which reads must return."""
     return [
         v
         for v in writes
@@ -40,8 +38,7 @@ def owed(writes: Sequence[Write]) -> list[Write]:
 
 
 def gone(writes: Sequence[Write], uncovered: Uncovered) -> dict[str, Write]:
-    """Return the versions of a key that reads must not show again, each with the write that
-    replaced it."""
+    """Map the id of each definitely superseded write to the write that superseded it."""
     by_id = {write.id: write for write in writes}
     found: dict[str, Write] = {}
     for u in writes:
@@ -55,10 +52,9 @@ def gone(writes: Sequence[Write], uncovered: Uncovered) -> dict[str, Write]:
 
 
 def deleted(writes: Sequence[Write]) -> dict[str, Write]:
-    """Return the versions that deletes without a context have deleted, each with its delete.
+    """Map the id of each write removed by a blind delete to that delete.
 
-    Such a delete means every version that was acknowledged before it began. `writes` are those that
-    used a strict quorum.
+    `writes` must have used strict quorums, so that a delete covers all earlier acknowledged writes.
     """
     done = [write for write in writes if write.outcome == "acked"]
     return {
@@ -73,10 +69,7 @@ def deleted(writes: Sequence[Write]) -> dict[str, Write]:
 def together(
     shown: Iterable[str], writes: Sequence[Write], uncovered: Uncovered
 ) -> tuple[Write, Write] | None:
-    """Return two versions that a read shows as siblings although one replaced the other.
-
-    The result is (newer, older), or None.
-    """
+    """Return a (newer, older) pair wrongly read as siblings, or None."""
     ids = frozenset(shown)
     by_id = {write.id: write for write in writes}
     for name in sorted(ids):
@@ -90,11 +83,7 @@ def together(
 def missing(
     shown: frozenset[str], writes: Sequence[Write], begun: float, ended: float
 ) -> list[Write]:
-    """Return the versions that a read should have shown but did not.
-
-    The read took place from `begun` to `ended`. It must show all that was acknowledged before it
-    began.
-    """
+    """Return the current, previously acknowledged writes that a read failed to return."""
     before = [u for u in writes if u.begun < ended]
     return [
         v
@@ -111,9 +100,9 @@ def missing(
 def stale(
     shown: Iterable[str], writes: Sequence[Write], begun: float, uncovered: Uncovered
 ) -> tuple[Write, Write] | None:
-    """Return a version that a read shows although it was replaced before the read began.
+    """Return (newer, older) if a read returned a version superseded before it began, or None.
 
-    Only acknowledged writes count. The result is (newer, older), or None.
+    Only acknowledged writes count as superseding.
     """
     ids = frozenset(shown)
     by_id = {write.id: write for write in writes}
@@ -128,10 +117,7 @@ def stale(
 
 
 def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
-    """Return the last version that proves that the key exists during a request, or None.
-
-    It was acknowledged before `begun`, and no delete can have reached it by `ended`.
-    """
+    """Return the last write acknowledged before `begun` that no delete can cover by `ended`."""
     for v in reversed(writes):
         if v.outcome != "acked" or v.deletes or v.ended >= begun:
             continue
@@ -144,9 +130,7 @@ def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write |
 
 
 def may_be_last(writes: Sequence[Write], apart: float) -> list[Write]:
-    """Return the writes that may have the highest stamp, if clocks differ by `apart` seconds.
-
-    Each of the others was over so long before an acknowledged one began.
-    """
+    """Return the writes that may have the highest timestamp, given `apart` seconds of clock
+    skew."""
     last = max((w.begun for w in writes if w.outcome == "acked"), default=-inf)
     return [w for w in writes if w.possible and w.end_or_never() + apart >= last]

@@ -1,8 +1,7 @@
-"""Checks at each commit that a drive has the chunks that its new records name (I6).
+"""Checks that chunks are durable before a record referencing them is committed (I6).
 
-A record may be stored only after its chunks are durable. Otherwise a power cut could leave a record
-without its content. Chunks that the row named before are not checked, because they may have been
-damaged since.
+Otherwise a power cut could leave a record without its body. Only new references are checked, since
+older chunks may have been corrupted by a fault.
 """
 
 from __future__ import annotations
@@ -13,10 +12,9 @@ from dynamo.sim.world.disk import SimulatedDrive
 
 
 def chunks_at_risk(drive: SimulatedDrive, digests: Set[bytes]) -> str:
-    """Return as text which of these chunks would be missing after a power cut, or "".
+    """Describe which of these chunks a power cut would lose, or return "".
 
-    Damaged chunks are left out. A node deletes such a chunk when it reads it, and this may happen
-    while a record that names the chunk is being stored.
+    Corrupt chunks are ignored: a read may delete one while its record is being committed.
     """
     lacking = sorted(
         digest

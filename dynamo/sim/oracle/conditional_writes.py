@@ -1,4 +1,4 @@
-"""Checks the buckets that take conditional writes: one order must explain all answers (I19)."""
+"""Checks that buckets with conditional writes are linearizable (I19)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.history import FileId, History, Write, path
 
 LAST_WRITES = 1_000_000
-"""The writes at rest are numbered from here, above all of the plan."""
+"""First operation number for the oracle's own writes; above all planned numbers."""
 
 
 class ExactChecks(FinalChecks):
-    """The checks at rest of all files that clients have raced for."""
+    """Final checks of all files in linearizable buckets."""
 
     def check(self) -> None:
-        """Read each file through every node, write it once more, and judge its whole history."""
+        """Read each file through every node, write it once more, and check its whole history."""
         history, nodes = self.history, self.world.running()
         files = sorted(file for file in history.at if file[0] in EXACT)
         self.rest.reads([(node, file, 0) for file in files for node in nodes])
@@ -27,22 +27,22 @@ class ExactChecks(FinalChecks):
             self._write_last(LAST_WRITES + number, nodes[number % len(nodes)], file)
         self.rest.reads([(nodes[0], file, 0) for file in files])
         for file in files:
-            if file not in history.removals:  # A delete by id is not ordered with other writes.
+            if file not in history.removals:  # Deletes by version id are not linearizable.
                 self._find_order(file)
             for write in history.at[file]:
                 self._count_versions(write)
 
     def check_memo(self) -> None:
-        """Check that a write which is sent again does not undo a later one (I24)."""
+        """Check that a resent write does not undo a later one (I24)."""
         nodes, first = self.world.running(), LAST_WRITES - 3
         for number, kind in enumerate(("put", "put", "repeat"), first):
             node = nodes[number % len(nodes)]
             self.clients.complete(number, kind, node, ("strict", "f/repeated"), of=first)
 
     def _write_last(self, number: int, node: str, file: FileId) -> None:
-        """Check that a file still takes a conditional write (I15).
+        """Check that a file still accepts a conditional write (I15).
 
-        This also completes any proposal that was left open, so that the next read shows it.
+        This also completes any pending Paxos proposal, making it visible to the next read.
         """
         reads = self.history.reads.get(file)
         kind = "replace_if" if reads and reads[-1].shown else "create_if"
@@ -67,9 +67,9 @@ class ExactChecks(FinalChecks):
         )
 
     def _count_versions(self, write: Write) -> None:
-        """Check that no disk ever had a version of a refused write, or two of a conditional one.
+        """Check that a conditional write stored at most one version, and none if rejected.
 
-        No read may have shown them, but a bucket with versioning would keep them.
+        Reads may never have returned the extra versions, but a versioned bucket would retain them.
         """
         dots = self.registry.dots.get(write.id, ())
         if write.needs is not None and len(dots) > write.possible:
@@ -78,7 +78,7 @@ class ExactChecks(FinalChecks):
 
 
 def calls_of(history: History, file: FileId) -> Iterator[ClientCall]:
-    """Yield all requests for a file that have had an effect or an answer, or may have."""
+    """Convert a file's history to input for the linearizability checker."""
     for read in history.reads.get(file, ()):
         shown = min(read.shown, default=ABSENT)
         told = f"a read of {shown or 'no file'} through {read.entry}"
@@ -87,7 +87,7 @@ def calls_of(history: History, file: FileId) -> Iterator[ClientCall]:
         told = f"{write.id} with the answer {write.status}"
         leaves = ABSENT if write.deletes else write.id
         call = ClientCall(told, write.begun, write.ended, write.needs, leaves)
-        if write.needs is None and write.possible:  # Each try of a plain write is a write.
+        if write.needs is None and write.possible:  # Each unconditional attempt may take effect.
             yield from [attrs.evolve(call, answer="unknown")] * (write.tries - 1)
         if write.outcome == "acked":
             yield call

@@ -1,4 +1,4 @@
-"""Mirrors of the simulated drives, and functions that compare and describe records."""
+"""The oracle's decoded shadow copy of a drive, and helpers for comparing records."""
 
 from __future__ import annotations
 
@@ -12,38 +12,34 @@ from dynamo.sim.world.history import FileId
 
 @attrs.define(eq=False)
 class Mirror:
-    """The decoded content of one drive, as its commits have left it."""
+    """A decoded shadow copy of one drive's committed data."""
 
     records: dict[bytes, Record] = attrs.field(factory=dict)
     """The records that the node holds as an owner, by row."""
 
     held: dict[bytes, Record] = attrs.field(factory=dict)
-    """The copies that it keeps for other nodes as a fallback, by row."""
+    """The records that the node holds as a fallback, by row."""
 
     hints: dict[bytes, bool] = attrs.field(factory=dict)
-    """The hints, by row. True if the node believed that the target was down when it wrote the hint,
-    at least once."""
+    """Hints by row, mapped to True if ever written while the target was considered down."""
 
     buckets: dict[str, Bucket] = attrs.field(factory=dict)
     """The state of each bucket, by name."""
 
     unnamed: dict[bytes, float] = attrs.field(factory=dict)
-    """The digests of chunks that former records named, with the time of the last commit that
-    removed or replaced such a record."""
+    """For each chunk digest, when a record referencing it was last removed or replaced."""
 
     pinned: set[bytes] = attrs.field(factory=set)
-    """The digests of chunks that were named by rows which became corrupt. The node may keep them,
-    because it cannot know that they are unused."""
+    """Chunks referenced by rows that became corrupt. The node may keep these even if unused."""
 
     rotten: dict[bytes, Record] = attrs.field(factory=dict)
-    """The corrupt rows of owned keys that are not repaired yet, with the records that were in
-    them."""
+    """The original records of owned rows that are corrupt and not yet repaired."""
 
     fragments: dict[bytes, Fragment] = attrs.field(factory=dict)
-    """The fragments of coded files, by row."""
+    """Erasure coding fragments, by row."""
 
     def named(self) -> set[bytes]:
-        """Return the digests of all chunks that records and fragments name."""
+        """Return the digests of all chunks referenced by records and fragments."""
         parts = [fragment.as_record() for fragment in self.fragments.values()]
         kept = (*self.records.values(), *self.held.values(), *parts)
         return {digest for record in kept for digest in record.chunk_digests()}
@@ -59,20 +55,18 @@ class Mirror:
             self.hints.pop(row, None)
 
     def seems(self, row: bytes) -> Record:
-        """Return the record that the drive holds as an owner. If the row is corrupt, return what
-        was in it."""
+        """Return an owned record, or its value before corruption."""
         return self.rotten.get(row, self.records.get(row, EMPTY))
 
     def holds(self, row: bytes, actor: str, counter: int) -> bool:
-        """Return True if the drive knows a version, be it replaced or not."""
+        """Return True if the drive's causal context covers a version, even a superseded one."""
         kept = (self.records.get(row), self.held.get(row))
         return any(knows(record, actor, counter) for record in kept)
 
     def known(self, row: bytes) -> Record:
-        """Return the owned record, merged with the copy that is kept for others.
+        """Return the merge of the owned and the fallback record.
 
-        The merge ignores the bucket's rule for conflicts. So use the context of the result, and not
-        its versions.
+        Use only the resulting context: the merge ignores the bucket's conflict resolution mode.
         """
         owned, held = self.records.get(row), self.held.get(row)
         if owned is None:
@@ -89,15 +83,12 @@ class Located:
 
 
 def covers(context: Context, other: Context) -> bool:
-    """Return True if `context` knows everything that `other` knows."""
+    """Return True if the vector clock `context` dominates or equals `other`."""
     return all(counter <= context.get(actor, 0) for actor, counter in other.items())
 
 
 def describe(record: Record) -> str:
-    """Return a record as text, for example `[n1.2 n3.1x] with context {n1:2,n3:1}`.
-
-    The brackets contain the dots of its versions. An x marks a delete.
-    """
+    """Format a record's dots as `[n1.2 n3.1x] with context {n1:2,n3:1}`, where x is a tombstone."""
     dots = " ".join(version.id + ("x" if version.deleted else "") for version in record.versions)
     context = ",".join(f"{actor}:{counter}" for actor, counter in record.context.items())
     return f"[{dots}] with context {{{context}}}"

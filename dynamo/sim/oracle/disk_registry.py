@@ -1,8 +1,7 @@
-"""The content of all simulated drives, updated and checked at each commit.
+"""Tracks every commit on every drive, and checks the invariants that need only disk state.
 
-A `Mirror` holds the decoded records of each drive. The checks here need only the drives. A dot
-names one write (I5), and a try has one dot (I11). No record forgets (I7), and no node drops what
-others still need (I3, I7, I16).
+A dot identifies one write (I5), each attempt has one dot (I11), records never lose causal history
+(I7), and no node drops data that is still needed (I3, I7, I16).
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ uses them for writes that other nodes coordinate."""
 
 
 class DiskRegistry:
-    """The mirrors of all drives, and what follows from them."""
+    """Shadow copies of all drives, with indexes of all versions ever stored."""
 
     def __init__(
         self,
@@ -59,9 +58,9 @@ class DiskRegistry:
         self.dirty: dict[bytes, None] = {}
         """Rows that changed since `Oracle` last compared their owners."""
         self.touched: dict[bytes, None] = {}
-        """Rows that changed since `TreeChecks` last looked at them."""
+        """Rows that changed since the last Merkle tree check."""
         self._purged: dict[bytes, dict[str, int]] = {}
-        """The context entries that a purge has removed from any drive, by row."""
+        """Context entries purged from any drive, by row."""
         self.losses = Losses(history, self.mirrors)
         self.arrivals = Visibility()
         self.noted = HintChecks(self)
@@ -75,22 +74,22 @@ class DiskRegistry:
         self.away: Callable[[str, str], bool] = lambda name, other: False
         """Returns True if the first node believes that the second one is down."""
         self._hidden: set[Dot] = set()
-        """Dots of writes that no commit has shown as a version."""
+        """Dots that appeared in a context without ever being stored as a version."""
         self._before_loss: dict[str, Mirror] = {}
         """The contents of each drive before it last lost data."""
         self._targets: dict[bytes, str] = {}
-        """Names of the nodes, by the id at the start of their hints' rows."""
+        """Node names by the target id that prefixes their hint rows."""
         self._located: dict[bytes, Located] = {}
         self._damaged: set[bytes] = set()
         """Rows that were corrupt on any drive at any time."""
 
     def watch(self, name: str) -> Callable[[Changes], None]:
-        """Return the function that takes the commits of a node's drive."""
+        """Start tracking a node's drive, and return its commit callback."""
         mirror = self.mirrors[name] = Mirror()
         self._targets[hints.target_id(name)] = name
         return partial(self.committed, name, mirror)
 
-    # Look-ups.
+    # Lookups.
 
     def rows(self, file: FileId) -> list[tuple[Bucket, bytes]]:
         """Return the rows of a key, one for each generation of its bucket, oldest first."""
@@ -105,19 +104,18 @@ class DiskRegistry:
             for file in self._history.at:
                 for bucket, theirs in self.rows(file):
                     self._located[theirs] = Located(file, bucket)
-                    if row.startswith(theirs + b"\0"):  # It is a version of this file.
+                    if row.startswith(theirs + b"\0"):  # The row is an object version of this file.
                         self._located[row] = Located((file[0], _key_of(row, bucket)), bucket)
             found = self._located.get(row)
         return found
 
     def is_latest(self, row: bytes) -> bool:
-        """Return True if the row's bucket keeps only the newest version."""
+        """Return True if the row's bucket uses last-write-wins."""
         found = self.locate(row)
         return found is not None and found.bucket.properties.conflicts == "latest"
 
     def is_gone(self, row: bytes) -> bool:
-        """Return True if any drive knows that the row's bucket was deleted, or if the row is
-        unknown."""
+        """Return True if the row is unknown, or any drive has recorded its bucket's deletion."""
         found = self.locate(row)
         if found is None:
             return True
@@ -140,14 +138,11 @@ class DiskRegistry:
         return Record(context, versions, record.replaced)
 
     def holders(self, dot: Dot) -> list[str]:
-        """Return the nodes whose drives know a dot."""
+        """Return the nodes whose stored causal context covers a dot."""
         return [name for name, mirror in self.mirrors.items() if mirror.holds(*dot)]
 
     def covering(self, row: bytes, context: Context) -> list[str]:
-        """Return the nodes that know a whole context and show none of its versions.
-
-        They have stored a delete with this context, or something later.
-        """
+        """Return the nodes that have stored a delete with this context, or a later write."""
         return [
             name
             for name, mirror in self.mirrors.items()
@@ -161,10 +156,9 @@ class DiskRegistry:
         return [name for name, mirror in self.mirrors.items() if hint in mirror.hints]
 
     def missed(self, dot: Dot, target: str) -> bool:
-        """Return True if `target` will hear of the dot through a hint.
+        """Return True if a hint covering the dot was stored while `target` was down.
 
-        The hint is on a drive that knows the dot, and it was written while the target was down. So
-        the target asks for it when it is back.
+        The target asks for such hints when it returns.
         """
         row, actor, counter = dot
         hint = self._hint(row, target)
@@ -185,9 +179,9 @@ class DiskRegistry:
     # Commits.
 
     def committed(self, name: str, mirror: Mirror, changes: Changes) -> None:
-        """Apply a commit of the node `name` to its mirror, and check it."""
+        """Apply a commit to the node's shadow copy, and check it."""
         if self.mirrors.get(name) is not mirror:
-            return  # The node has left the ring, and this mirror is no longer in use.
+            return  # The node has left the ring, and is no longer tracked.
         data = changes.get("meta", {}).get(LAYOUT_ROW, (None, None))[1]
         if data is not None:
             self.adopted(name, _layout(data))
@@ -203,7 +197,7 @@ class DiskRegistry:
                     continue  # Marker rows only help to list long keys.
                 self.dirty[row] = self.touched[row] = None
                 old = kept.get(row, EMPTY)
-                # The new record may name the same chunks. `QuiescentChecks` ignores those.
+                # `QuiescentChecks` ignores chunks that the new record still references.
                 for digest in sorted(old.chunk_digests()):
                     mirror.unnamed[digest] = self.now()
                 if new is None:
@@ -251,11 +245,11 @@ class DiskRegistry:
             if known is None:
                 self.versions[dot] = version.strip()
                 write = self._history.by_etag.get(version.etag)
-                # A delete by id has the ETag of the version that it deletes.
+                # A delete by version id carries the deleted version's ETag.
                 if write is not None and not version.deleted:
                     dots = self.dots.setdefault(write.id, set())
                     dots.add(dot)
-                    # A bucket that was made again may have a copy, in a row of its own.
+                    # A recreated bucket may hold another copy, in a different row.
                     here = sorted(f"{a}.{c}" for at, a, c in dots if at == row)
                     if len(here) > write.tries:
                         told = f"{write.id} of {self.told(row)} was stored more than once a try"
@@ -279,12 +273,10 @@ class DiskRegistry:
             self.held("I6")
 
     def _look_for_hidden(self, name: str, row: bytes, old: Record, new: Record) -> None:
-        """Check that a node's own write won over what the node held (I1).
+        """In last-write-wins buckets, check that a local write beats the stored version (I1).
 
-        This concerns buckets that keep only the newest version. If a commit contains a new dot of
-        this node but no new version, the write was lost. If another write in the same commit
-        replaced it, there is a new version. A version from another node may lose, because that node
-        did not know what it would meet.
+        A commit that adds a local dot but no new version has lost that write. Versions from other
+        nodes may lose, since their timestamps were chosen without seeing this record.
         """
         if not self.is_latest(row):
             return
@@ -301,7 +293,7 @@ class DiskRegistry:
         self._hidden.update(hidden)
 
     def _grew(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
-        """Check that a new record knows all that the old one knew (I7)."""
+        """Check that an updated record retains the old record's causal history (I7)."""
         if not old.context:
             return
         if covers(new.context, old.context):
@@ -325,11 +317,7 @@ class DiskRegistry:
         )
 
     def _left(self, name: str, table: str, row: bytes, old: Record, changes: Changes) -> None:
-        """Check that a node may remove a row.
-
-        It may purge a tombstone, and drop a record that other nodes own now. It may drop a copy for
-        another node after that node has it.
-        """
+        """Check that a row deletion is legal: tombstone purge, cleanup or completed handoff."""
         if table == "records":
             for version in old.versions:
                 self.arrivals.left((row, version.actor, version.counter), name)
@@ -345,7 +333,7 @@ class DiskRegistry:
             target = self.target(hint)
             if new is not None or not target or self._hint(row, target) != hint:
                 continue
-            # The target may have confirmed the copy and lost its disk since.
+            # The target may have acknowledged the handoff, and then lost its disk.
             had = self._before_loss.get(target, Mirror()).known(row)
             lacking = self.noted.lacking(row, old.context, target)
             if not lacking or covers(had.context, old.context):
@@ -358,10 +346,10 @@ class DiskRegistry:
                 )
 
     def _buried(self, name: str, row: bytes, old: Record, new: Record = EMPTY) -> None:
-        """Check that an owner may purge a record, or old entries of its context.
+        """Check that an owner may purge a record or trim its context.
 
-        All that it drops must be deleted or replaced. No other drive may still hold a version that
-        the record marks as replaced, because that version would come back.
+        Only deleted or superseded data may be dropped, and only if no other drive still holds a
+        superseded version, which would be resurrected.
         """
         purged = self._purged.setdefault(row, {})
         for actor, counter in old.context.items():
@@ -382,23 +370,19 @@ class DiskRegistry:
                 and not self.losses.was_revived(other, row, version)
             ]
             if left:
-                # Nothing would tell now that these versions were replaced.
                 self.broken("I3", f"{told}, but {other} still holds {' '.join(left)}")
                 return
         self.held("I7")
 
     def gone_with(self, row: bytes, old: Record) -> None:
-        """Record that a drive left the cluster for good with this record on it."""
+        """Record the loss of a record on a permanently removed drive."""
         self.dirty[row] = self.touched[row] = None
         self.losses.note_lost(row, old, EMPTY)
 
     # Drives that lost durable data.
 
     def reread(self, name: str, view: Any) -> bool:
-        """Replace the mirror of a drive whose data changed without a commit.
-
-        `view` shows what the drive holds now. Return True if it has a corrupt row.
-        """
+        """Reload a shadow copy from `view` after a disk fault. Return True if a row is corrupt."""
         before = self.mirrors[name]
         now, has_corrupt_row = Mirror(), False
         tables = ("records", before.records, now.records), ("held", before.held, now.held)
@@ -422,7 +406,7 @@ class DiskRegistry:
                 continue
         self.adopted(name, _layout(view.get("meta", LAYOUT_ROW)))
         self.noted.forget(name)
-        # The function from `watch` refers to this mirror, so it is changed and not replaced.
+        # Update in place, since the callback from `watch` references this object.
         old = Mirror(before.records, before.held, before.hints, before.buckets)
         before.records, before.held = now.records, now.held
         before.hints, before.buckets, before.rotten = now.hints, now.buckets, now.rotten
@@ -436,22 +420,21 @@ class DiskRegistry:
             self.losses.note_lost(row, old.known(row), before.known(row))
         return has_corrupt_row
 
-    # Texts for reports.
+    # Report formatting.
 
     def write_of(self, version: Version) -> str:
-        """Return as text which client's write a version is."""
+        """Describe the client write that created a version."""
         if version.deleted:
             return f"a delete stamped {version.stamp}"
         write = self._history.by_etag.get(version.etag)
         return write.id if write is not None else f"no client's write (ETag {version.etag[:12]})"
 
     def told(self, row: bytes) -> str:
-        """Return the bucket and key of a row as text."""
+        """Format a row as "bucket/key"."""
         found = self.locate(row)
         return f"row {row.hex()}" if found is None else path(found.file)
 
     def broken(self, invariant: str, text: str) -> None:
-        """Report a violation."""
         self._tally.broken(invariant, self.now(), text)
 
 

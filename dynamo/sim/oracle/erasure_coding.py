@@ -1,4 +1,4 @@
-"""Checks at rest that large versions are coded, and that only their fragments are left (I25)."""
+"""Final check that large versions are erasure-coded, with no surplus replica or fragment (I25)."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from dynamo.sim.world.schedule import EPOCH_S, START_S
 
 
 class CodeChecks(FinalChecks):
-    """The checks of erasure codes. They need a steady ring."""
+    """Final erasure coding checks. They require a stable ring."""
 
     def has_recovered(self) -> bool:
-        """Return True if the lost fragments have been made again."""
+        """Return True if all lost fragments have been rebuilt."""
         coded = self.registry.coded
         if not coded.spare:
             return True
@@ -33,7 +33,7 @@ class CodeChecks(FinalChecks):
         return True
 
     def faults(self) -> Iterator[str]:
-        """Yield as text all that differs from the state at rest."""
+        """Describe each missing, surplus or damaged fragment, and each unconverted replica."""
         coded, allowed = self.registry.coded, dict[RowContent, set[Place]]()
         for name, row, plan, key, version in self._large_versions():
             content, told = (row, content_id(version.chunks)), self.registry.told(row)
@@ -54,7 +54,7 @@ class CodeChecks(FinalChecks):
                 yield f"{name} is still making a fragment"
 
     def check(self) -> None:
-        """Report the first fault, if there is one."""
+        """Report the first deviation from the expected fragment placement, if any."""
         if fault := next(self.faults(), ""):
             self.broken("I25", f"At rest, {fault}")
         else:
@@ -67,7 +67,7 @@ class CodeChecks(FinalChecks):
                     yield from ((name, row, *found, v) for v in large_versions(found[1], record))
 
     def _plan_of(self, row: bytes) -> tuple[CodePlan, bytes] | None:
-        """Return the plan and the key of a row, unless its bucket is gone."""
+        """Return a row's fragment placement and key, or None if its bucket is deleted."""
         found, rings = self.registry.locate(row), self.rest.rings
         if found is None or self.registry.is_gone(row):
             return None
@@ -77,7 +77,7 @@ class CodeChecks(FinalChecks):
         return plan, found.file[1].encode()
 
     def _is_due(self, version: Version) -> bool:
-        """Return False for a version that a wrong clock has stamped for the future."""
+        """Return False if clock skew has given the version a future timestamp."""
         return wall_ms_of(version.stamp) / 1000 < EPOCH_S + self.world.schedule.now - START_S
 
     def _damaged(self) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Checks at rest what the readers of feeds were told (I21)."""
+"""Final check of the changes that feed readers received (I21)."""
 
 from __future__ import annotations
 
@@ -13,14 +13,12 @@ from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.history import FileId, Write, path
 
 PAGES_MAX = 30
-"""Pages within which a reader at rest must come to the end of the feed."""
+"""Maximum number of pages for a reader to catch up with an idle cluster."""
 
 
 class FeedChecks(FinalChecks):
-    """The checks of all readers."""
-
     def check(self, readers: Sequence[SimulatedReader]) -> None:
-        """Let each reader catch up, and compare what it knows with a listing."""
+        """Let each reader catch up, and compare its view with a bucket listing."""
         for reader in readers:
             bucket, node = reader.planned.bucket, self.world.running()[0]
             if not self._catch_up(reader):
@@ -52,7 +50,7 @@ class FeedChecks(FinalChecks):
     def _judge(
         self, reader: SimulatedReader, file: FileId, reports: list[ToldChange], etag: str
     ) -> None:
-        """Judge all that a reader was told of a file. `etag` is what a listing shows of it."""
+        """Check the changes that a reader received for a file against its listed `etag`."""
         live, by_etag = self.live, self.history.by_etag
         writes = [by_etag.get(report.etag) for report in reports if report.etag]
         told = [write for write in writes if write is not None and write.file == file]
@@ -79,17 +77,17 @@ class FeedChecks(FinalChecks):
             self._broken(reader, f"{wrong}; {self.rest.records(file)}")
 
     def _was_lost(self, file: FileId, write: Write | None) -> bool:
-        """Return True if only a lost disk had a write, or its replacement. None is a delete."""
+        """Return True if a write (None: a delete) or its successor existed only on a lost disk."""
         return self.rest.has_lost_delete(file) if write is None else self.rest.forgotten(write)
 
     def _is_owed(self, reader: SimulatedReader, write: Write | None) -> bool:
-        """Return True if a reader has to learn of the write that a listing shows."""
+        """Return True if the feed must deliver a write, given the reader's starting position."""
         if reader.planned.wants_all or write is None or reader.began is None:
             return True
         return write.begun > reader.began
 
     def _has_replaced(self, newer: Write, older: Write) -> bool:
-        """Return True if the version of `older` cannot be the current one after that of `newer`."""
+        """Return True if `older` can never become the current version after `newer`."""
         properties = BUCKETS.get(newer.bucket)
         if properties is not None and properties.conflicts == "siblings":
             return older.id in (newer.seen or ()) and not self.live.uncovered(newer, older)

@@ -1,7 +1,7 @@
-"""Checks at each commit that the fragments of a coded version are enough (I25).
+"""Checks at each commit that erasure-coded versions have enough fragments (I25).
 
-A version counts as coded as soon as one disk has its mark. Fragments that went with a disk still
-count until the cluster has recovered, because nodes cannot know of the loss at once.
+A version counts as erasure-coded once any disk has set its `coded` flag. Fragments on a lost disk
+still count until the cluster has recovered, since nodes cannot detect the loss immediately.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from dynamo.sim.world.history import FileId
 from dynamo.sim.world.memory_tables import Changes
 
 RowContent = tuple[bytes, bytes]
-"""The row of a record, and the id of a content."""
+"""A record's row key and the content id of one of its bodies."""
 
 Place = tuple[str, int, int]
-"""A node, and the k and the index of a fragment that it has."""
+"""A fragment's location: (node, k, index)."""
 
 
 class CodedDrives(Drives, Protocol):
-    """The part of `DiskRegistry` that the checks of fragments use."""
+    """The interface that `FragmentChecks` requires of `DiskRegistry`."""
 
     drives: Mapping[str, SimulatedDrive]
 
@@ -48,18 +48,18 @@ class CodedDrives(Drives, Protocol):
 
 @attrs.define(eq=False)
 class FragmentChecks:
-    """The fragments on all drives."""
+    """Tracks and checks the fragments on all drives."""
 
     registry: CodedDrives
     places: dict[RowContent, set[Place]] = attrs.field(factory=dict)
     gone: dict[RowContent, set[Place]] = attrs.field(factory=dict)
-    """The fragments that drives have lost since the cluster was last at rest."""
+    """Fragments lost to disk faults since the cluster last converged."""
 
     revived: set[RowContent] = attrs.field(factory=set)
-    """Coded contents that an old drive has brought back. Their fragments may have been freed."""
+    """Erasure-coded bodies resurrected by a disk rollback. Their fragments may have been freed."""
 
     spare: dict[bytes, int] = attrs.field(factory=dict)
-    """The lowest m of each bucket that has ever had a code, by the bucket's id."""
+    """The lowest parity count m that each bucket has ever used, by bucket id."""
 
     given_up: set[str] = attrs.field(factory=set)
     """The members that are being removed, and have been down during their removal."""
@@ -69,7 +69,7 @@ class FragmentChecks:
             self.spare[bucket.bucket_id] = min(m, self.spare.get(bucket.bucket_id, m))
 
     def committed(self, name: str, mirror: Mirror, changes: Changes) -> None:
-        """Follow a commit whose records are in the mirror already, and check it."""
+        """Track and check a commit whose records are already in the shadow copy."""
         if not self.spare:
             return
         for row, (_, new) in changes.get(fragment_rows.FRAGMENTS, {}).items():
@@ -87,7 +87,7 @@ class FragmentChecks:
                 self._check((row, content_id(version.chunks)), f"{name} has no copy")
 
     def reread(self, name: str, old: Mirror, mirror: Mirror, view: Any) -> None:
-        """Follow a drive whose data has changed without a commit."""
+        """Reload a drive's fragments after a disk fault."""
         self._lose(name, old, is_excused=True)
         mirror.fragments = {}
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
@@ -98,23 +98,23 @@ class FragmentChecks:
             self.revived.update((row, content_id(version.chunks)) for version in back)
 
     def departed(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
-        """Check that a node has left the ring without a fragment that is needed."""
+        """Check that enough fragments remain after a node has left the ring."""
         self._lose(name, mirror, is_excused=is_excused)
         for row, fragment in mirror.fragments.items():
             self._check(content_of(row, fragment), f"{name} has left")
 
     def is_unreadable(self, file: FileId) -> bool:
-        """Return True if an old drive has brought back a version that had lost its fragments."""
+        """Return True if a disk rollback resurrected a version whose fragments were freed."""
         rows = [row for _, row in self.registry.rows(file)] if self.revived else []
         return any(each[0] in rows and not self.survives(each, 0) for each in self.revived)
 
     def is_coded(self, content: RowContent) -> bool:
-        """Return True if any drive has a marked version with this content."""
+        """Return True if any drive has flagged a version with this body as erasure-coded."""
         versions = (v for m in self.registry.mirrors.values() for v in _coded_in(m, content[0]))
         return any(content_id(version.chunks) == content[1] for version in versions)
 
     def survives(self, content: RowContent, losses: int, *, with_gone: bool = False) -> bool:
-        """Return True if one code has enough fragments left after any so many hosts are lost."""
+        """Return True if the body can be reconstructed after any `losses` hosts fail."""
         places = {*self.places.get(content, ()), *(self.gone.get(content, ()) if with_gone else ())}
         hosts = sorted({host_of(name) for name, _, _ in places})
         return len(hosts) > losses and all(
@@ -123,10 +123,10 @@ class FragmentChecks:
         )
 
     def _is_needed(self, content: RowContent) -> bool:
-        """Return True if a drive has a coded version with this content that must stay readable.
+        """Return True if an erasure-coded version with this body must remain readable.
 
-        The promise Kept ends when a version is replaced. A stale copy still counts, because the
-        replacing write may be lost, unless the copy is on a member that was removed while down.
+        Even a stale replica counts, since the superseding write may yet be lost, unless the replica
+        is on a member that was removed while down.
         """
         row, mirrors = content[0], self.registry.mirrors
         return any(
@@ -137,7 +137,7 @@ class FragmentChecks:
         )
 
     def _is_replaced(self, row: bytes, version: Version) -> bool:
-        """Return True if a remaining member has seen a version, and has dropped its content."""
+        """Return True if a remaining member has superseded the version and dropped its body."""
         mirrors = self.registry.mirrors
         return any(
             record.context.get(version.actor, 0) >= version.counter
@@ -172,7 +172,7 @@ class FragmentChecks:
 
 
 def content_of(row: bytes, fragment: Fragment) -> RowContent:
-    """Return the content that the fragment in this row belongs to."""
+    """Identify the file body to which a fragment row belongs."""
     return row_keys.row(row[:BASE_BYTES], fragment.key), fragment_rows.split_row(row)[0]
 
 

@@ -1,8 +1,7 @@
-"""Checks that a node drops a hint or a copy only after its target has the data (I7).
+"""Checks that hints and fallback replicas are deleted only after delivery (I7).
 
-For each hint, the oracle remembers what its node knew of the key when it last wrote the hint. The
-target must know all of that when the hint goes. If the target does not own the key any more, it may
-have given the data to the owners. Then these must know it, or other hints must wait for them.
+When a hint is deleted, its target must have the causal context for which it was written. If the
+target no longer owns the key, each current owner must have that context, or a pending hint.
 """
 
 from __future__ import annotations
@@ -24,21 +23,19 @@ from dynamo.sim.world.schedule import START_S
 
 @attrs.frozen
 class Note:
-    """The knowledge of a key that a node had when it last wrote a hint."""
+    """A hint, with its node's causal context for the key when the hint was last written."""
 
     row: bytes
-    """The row of the key."""
 
     target: str
-    """The node that the hint is for."""
 
     context: Context
     at: float
-    """Time of that commit, in virtual seconds."""
+    """The commit time, in virtual seconds."""
 
 
 class Drives(Protocol):
-    """The part of `DiskRegistry` that the checks of hints use."""
+    """The interface that `HintChecks` requires of `DiskRegistry`."""
 
     mirrors: dict[str, Mirror]
     losses: Losses
@@ -59,17 +56,14 @@ class Drives(Protocol):
 
 @attrs.define(eq=False)
 class HintChecks:
-    """The hints on all drives, and the checks when they go."""
+    """Tracks the hints on all drives, and checks each deletion."""
 
     registry: Drives
     _notes: dict[tuple[str, bytes], Note] = attrs.field(factory=dict)
-    """By node, and the row of the hint on its drive."""
+    """Keyed by (node, hint row)."""
 
     def committed(self, name: str, changes: Changes) -> None:
-        """Remember the hints that a commit of `name` wrote, and check those that it removed.
-
-        The mirrors must contain the commit already.
-        """
+        """Track a commit's new hints and check its deleted ones. Update the shadow copies first."""
         for hint, (_, new) in changes.get("hints", {}).items():
             if new is not None:
                 self._note(name, hint, new)
@@ -77,20 +71,17 @@ class HintChecks:
                 self._dropped(name, note)
 
     def forget(self, drive: str) -> None:
-        """Forget the hints on a drive and those for its node, because the drive lost data."""
+        """Stop tracking the hints on, or addressed to, a drive that has lost data."""
         kept = {p: n for p, n in self._notes.items() if drive not in (p[0], n.target)}
         self._notes = kept
 
     def left(self, drive: str) -> None:
-        """Forget the hints on a drive whose node has left the ring.
-
-        If the node comes back, it has an empty disk.
-        """
+        """Stop tracking the hints on a node that has left. It can rejoin only with an empty
+        disk."""
         self._notes = {at: note for at, note in self._notes.items() if at[0] != drive}
 
     def before(self, at: float) -> list[tuple[str, Note]]:
-        """Return the hints that were last written at `at` or earlier, each with the node that keeps
-        it."""
+        """Return (node, hint) for each hint last written no later than `at`."""
         return [(node, note) for (node, _), note in self._notes.items() if note.at <= at]
 
     def _note(self, name: str, hint: bytes, data: bytes) -> None:
@@ -105,7 +96,7 @@ class HintChecks:
         self._notes[name, hint] = Note(row, target, context, now)
 
     def _dropped(self, name: str, note: Note) -> None:
-        """Check that nobody lacks what a removed hint stood for."""
+        """Check that a deleted hint's data was delivered."""
         lacking = self.lacking(note.row, note.context, note.target)
         if not lacking:
             self.registry.held("I7")
@@ -116,13 +107,13 @@ class HintChecks:
             f"stood for {note.context}. But {lacking}",
         )
 
-    # Copies.
+    # Fallback replicas.
 
     def delivered(self, name: str, row: bytes, old: Record) -> bool:
-        """Return True if a copy was delivered, dropped and begun anew in one commit.
+        """Return True if all hint targets have the fallback record `old`.
 
-        Then its new record need not know what the old one knew. No removed hint shows this, so it
-        is enough if all targets know the old record.
+        The record may then have been deleted and recreated within one commit, which looks like a
+        loss of causal history.
         """
         targets = [n.target for (at, _), n in self._notes.items() if (at, n.row) == (name, row)]
         theirs = [self.registry.mirrors.get(target) for target in targets]
@@ -132,10 +123,9 @@ class HintChecks:
         return True
 
     def lacking(self, row: bytes, context: Context, target: str) -> str:
-        """Return who lacks part of a context that was kept for `target`, or "".
+        """Describe which node still lacks a context hinted for `target`, or return "".
 
-        The target needs all of it while it owns the key. Otherwise each owner needs it, or a hint
-        for this owner must wait on some node.
+        If the target no longer owns the key, each owner must have the context or a pending hint.
         """
         registry, owners = self.registry, self.registry.owners(row)
         if registry.losses.was_lost(row, context) or covers(self._known(target, row), context):

@@ -1,4 +1,4 @@
-"""Checks that the ring uses the disks of hosts as their operators have listed them (I20)."""
+"""Checks that the ring follows each host's configured disk list (I20)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dynamo.sim.world.world import World
 
 
 def uneven_shares(ring: Ring) -> Iterator[str]:
-    """Yield a sentence for each disk that has fewer partitions than its size asks for."""
+    """Describe each disk whose partition count is too low for its size."""
     for host in ring.hosts:
         members = on_host(ring.members, host)
         size = sum(member.size for member in members)
@@ -23,7 +23,7 @@ def uneven_shares(ring: Ring) -> Iterator[str]:
 
 
 def unasked_changes(world: World, before: Layout, layout: Layout) -> Iterator[str]:
-    """Yield a sentence for each thing that a new layout does to a disk against its listing."""
+    """Describe each way in which a new layout contradicts the configured disk lists."""
     members = {member.name: member for member in layout.next_members}
     for host in dict.fromkeys(map(host_of, members)):
         listed, own = world.disks[host].listed, on_host(layout.next_members, host)

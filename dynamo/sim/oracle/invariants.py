@@ -7,10 +7,10 @@ import attrs
 
 @attrs.frozen
 class Description:
-    """An invariant in plain words."""
+    """A human-readable statement of an invariant."""
 
     promise: str
-    """The name of its sentence in docs/reference/consistency.md."""
+    """The name of the corresponding guarantee in docs/reference/consistency.md."""
 
     text: str
 
@@ -176,9 +176,8 @@ INVARIANTS: dict[str, Description] = {
         needs_operator=True,
     ),
 }
-"""The invariants that every run must keep, by the name that reports use.
+"""The invariants, by id.
 
-*At rest* means that all faults are over, all nodes are up, and the cluster has settled
-(`Oracle.settled`). docs/internals/simulator.md says when each check runs, and which violations are
-excused.
+*At rest* means that all faults are healed and the cluster has converged (`Oracle.settled`).
+docs/internals/simulator.md lists when each check runs, and its exemptions.
 """

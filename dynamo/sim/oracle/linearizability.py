@@ -1,10 +1,7 @@
-"""Finds an order of the requests for one file that explains all their answers.
+"""A linearizability checker for the history of one file (Herlihy and Wing, 1990).
 
-The answers are *linearizable* if each request can be given one moment between its begin and its
-answer, so that a single copy of the file would have answered the same (Herlihy and Wing, 1990). The
-search is that of Wing and Gong (1993), and remembers the states that it has seen (Lowe, 2017).
-
-A state of the file is the name of its content, or `ABSENT`.
+It uses the search of Wing and Gong (1993) with memoization (Lowe, 2017). The file is modelled as a
+register that holds a write id or `ABSENT`.
 """
 
 from __future__ import annotations
@@ -19,26 +16,26 @@ ABSENT = ""
 """The state of a file that does not exist."""
 
 STEPS_MAX = 200_000
-"""States that a search looks at before it gives up."""
+"""Maximum number of search states to explore."""
 
 
 @attrs.frozen
 class ClientCall:
-    """A request and its answer. A read is a call that needs what it has shown, and leaves it."""
+    """One operation in the history. A read is modelled as a precondition without an effect."""
 
     name: str
     begun: float
     ended: float
 
     needs: str | None = None
-    """The state in which the request succeeds, or None if it does so in any."""
+    """The state required for success, or None if unconditional."""
 
     leaves: str | None = None
     """The state after a success, or None if the request changes nothing."""
 
     answer: Literal["done", "differs", "unknown"] = "done"
-    """With "differs" there is a file, but not the needed one. A request with an unknown outcome
-    takes effect at any time after its begin, or never."""
+    """"differs": the file exists but fails the precondition. "unknown": the operation may take
+    effect at any time after it began, or never."""
 
     def after(self, state: str) -> str | None:
         """Return the state after this call, or None if it cannot happen in `state`."""
@@ -50,27 +47,27 @@ class ClientCall:
 
     @property
     def only_looks(self) -> bool:
-        """True if the call changes no state."""
+        """True if the operation leaves the state unchanged."""
         return self.leaves is None or self.answer == "differs"
 
 
 @attrs.frozen
 class Contradiction:
-    """The point at which the longest order of the calls ends."""
+    """The point at which the longest valid linearization gets stuck."""
 
     call: ClientCall
-    """The call with the earliest answer that is not in this order."""
+    """The earliest completed operation that could not be linearized."""
 
     state: str
-    """The state of the file after this order."""
+    """The file's state at the end of the longest linearization."""
 
     is_proven: bool
-    """False if the search gave up before it had tried all orders."""
+    """False if the search hit its step limit."""
 
 
 @attrs.frozen
 class _Prefix:
-    """The first calls of an order, as sets of bits, and the state that they leave."""
+    """A partial linearization: bitsets of the operations applied, and the resulting state."""
 
     answered: int
     unknown: int
@@ -80,7 +77,7 @@ class _Prefix:
 def find_contradiction(
     calls: Iterable[ClientCall], steps_max: int = STEPS_MAX
 ) -> Contradiction | None:
-    """Return None if some order explains the calls for a file that was absent at first."""
+    """Return None if the history of an initially absent file is linearizable."""
     search = _Search(list(calls))
     best = _Prefix(0, 0, ABSENT)
     stack, is_proven = [best], False
@@ -97,7 +94,7 @@ def find_contradiction(
 
 
 class _Search:
-    """The calls, and the prefixes of their orders that were found so far."""
+    """Generates and memoizes partial linearizations."""
 
     def __init__(self, calls: list[ClientCall]) -> None:
         self.answered = sorted((c for c in calls if c.answer != "unknown"), key=lambda c: c.ended)
@@ -106,13 +103,14 @@ class _Search:
         self._needed = {ABSENT, *(call.needs for call in calls)}
         self._seen: dict[tuple[int, str], list[int]] = {}
         self._earliest = [inf]
-        """The earliest begin of the answered calls from each one on."""
+        """Suffix minima of the start times in `answered`."""
         for call in reversed(self.answered):
             self._earliest.append(min(call.begun, self._earliest[-1]))
         self._earliest.reverse()
 
     def longer(self, prefix: _Prefix) -> Iterator[_Prefix]:
-        """Yield the prefixes with one more call, the most promising first."""
+        """Yield the extensions of a partial linearization by one operation, most promising
+        first."""
         first = _first_missing(prefix.answered)
         until, writes = self.answered[first].ended, []
         for number in range(first, len(self.answered)):
@@ -126,17 +124,15 @@ class _Search:
                 continue
             taken = _Prefix(prefix.answered | 1 << number, prefix.unknown, state)
             if call.only_looks:
-                yield taken  # No order can be better for taking this call later.
+                yield taken  # Postponing a read-only operation never helps.
                 return
             writes.append(taken)
         yield from writes
         yield from self._with_unknown(prefix, until)
 
     def _with_unknown(self, prefix: _Prefix, until: float) -> Iterator[_Prefix]:
-        """Yield the prefixes in which a call without an answer takes effect next.
-
-        Of calls that no other call can tell apart, only the earliest is tried.
-        """
+        """Extend `prefix` by an indeterminate operation, trying only the first of equivalent
+        ones."""
         tried = set()
         for number, call in enumerate(self._unknown):
             if call.begun > until:
@@ -148,7 +144,7 @@ class _Search:
                 yield _Prefix(prefix.answered, prefix.unknown | 1 << number, state)
 
     def is_new(self, prefix: _Prefix) -> bool:
-        """Note a prefix. Return False if an earlier one came as far with fewer unknown calls."""
+        """Memoize `prefix`. Return False if already reached with a subset of its unknown calls."""
         earlier = self._seen.setdefault((prefix.answered, prefix.state), [])
         if any(used & prefix.unknown == used for used in earlier):
             return False
@@ -157,5 +153,5 @@ class _Search:
 
 
 def _first_missing(bits: int) -> int:
-    """Return the number of the lowest bit that is not set."""
+    """Return the index of the lowest unset bit."""
     return (~bits & bits + 1).bit_length() - 1

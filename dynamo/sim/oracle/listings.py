@@ -1,4 +1,4 @@
-"""Checks at rest that listings and totals agree with what can be read (I12)."""
+"""Final check that listings and object counts agree with reads (I12)."""
 
 from __future__ import annotations
 
@@ -16,17 +16,14 @@ from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.history import FileId, folder_of, path
 
 WHOLE, PAGE, PAGES_MAX = 1000, 3, 50
-"""Page size of a listing in one page, page size of one in several pages, and the highest number of
-pages that are read."""
+"""Page sizes for single-page and paginated listings, and the maximum page count."""
 
 
 class ListingChecks(FinalChecks):
-    """The listings of all buckets through all nodes."""
-
     def listings(self, shown: dict[FileId, frozenset[str]]) -> None:
-        """Check that every node lists exactly the keys that can be read, and reports right totals.
+        """Check that every node lists exactly the readable keys, and reports correct totals.
 
-        `shown` has the ids of the versions that reads of each key showed.
+        `shown` maps each key to the write ids that reads returned.
         """
         shown = self._revived() | shown
         work = [
@@ -55,8 +52,10 @@ class ListingChecks(FinalChecks):
         self._bucket_totals(Counter(bucket for (bucket, _), ids in shown.items() if ids))
 
     def _revived(self) -> dict[FileId, frozenset[str]]:
-        """Return the writes of the coded files that an old disk has brought back without their
-        fragments. Such a file is listed, although it cannot be read."""
+        """Return the writes of files that a disk rollback resurrected without their fragments.
+
+        Such files are listed but unreadable.
+        """
         return {
             file: frozenset(write.id for write in writes)
             for file, writes in self.history.at.items()
@@ -64,7 +63,7 @@ class ListingChecks(FinalChecks):
         }
 
     def _folders(self, shown: dict[FileId, frozenset[str]]) -> None:
-        """Check that listings with a delimiter have exactly the folders of the readable keys."""
+        """Check that delimited listings return exactly the common prefixes of the readable keys."""
         nodes = cycle(self.world.running())
         for bucket, delimiter in product(BUCKETS, filter(None, DELIMITERS)):
             node = next(nodes)
@@ -89,9 +88,9 @@ class ListingChecks(FinalChecks):
         r: int | None = None,
         delimiter: str = "",
     ) -> dict[str, str] | None:
-        """Return the ETags of all files of a bucket by key, or None if a page fails.
+        """Return a bucket's ETags by key, with "" for common prefixes.
 
-        `must` says that a failure is a violation. Folders have an empty ETag.
+        Return None if a page fails, which is a violation if `must`.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
         if delimiter:
@@ -113,10 +112,7 @@ class ListingChecks(FinalChecks):
         return listed
 
     def _totals(self) -> None:
-        """Check the totals that each node reports of itself.
-
-        What it reports of others may be from before the last hints arrived.
-        """
+        """Check each node's own object and byte counts. Its figures for peers may be stale."""
         for node in self.world.running():
             answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/cluster", []))
             if answer.status != 200:
@@ -141,24 +137,21 @@ class ListingChecks(FinalChecks):
             self._broken(f"{node} reports the totals {told}, but {there}")
 
     def _bucket_totals(self, files: Counter[str]) -> None:
-        """Check the number of files of each bucket, if the node says that it is exact.
-
-        `files` has the number of files that can be read.
-        """
+        """Check bucket object counts reported as accurate against the readable `files`."""
         running = self.world.running()
         if any(self.rest.doubtful(node) for node in running):
             return
         for node in running:
             wrong = self._wrong_totals(node, files)
             if wrong:
-                # A node may have counted up to `FRESH_S` seconds ago.
+                # Counts are cached for up to `FRESH_S`.
                 self.world.run_for(FRESH_S)
                 wrong = self._wrong_totals(node, files)
             for text in wrong:
                 self._broken(text)
 
     def _wrong_totals(self, node: str, files: Counter[str]) -> list[str]:
-        """Return a text for each bucket whose number of files `node` reports wrongly as exact."""
+        """Describe each wrong object count that `node` reports as accurate."""
         answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/buckets", []))
         if answer.status != 200:
             return [f"{node} did not answer GET /v1/buckets at rest"]
@@ -166,7 +159,7 @@ class ListingChecks(FinalChecks):
         for told in msgspec.json.decode(answer.body)["buckets"]:
             there = files[told["name"]]
             if told["name"] not in BUCKETS:
-                continue  # Nobody has read the files of the others.
+                continue  # The oracle has not read the files of other buckets.
             if told["objects"] == there:
                 self.held("I12")
             elif told["exact"]:

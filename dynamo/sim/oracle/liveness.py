@@ -1,4 +1,4 @@
-"""Tells which nodes are up and see each other. Some promises hold only while all do."""
+"""Tracks whether all nodes are up and see each other, which some guarantees require."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ from dynamo.sim.world.world import World
 
 @attrs.define(eq=False)
 class NodeViews:
-    """The nodes of a world, as they see each other."""
+    """The nodes' views of each other's liveness."""
 
     world: World
     well_since: float | None = None
-    """Time since which `is_well` was true at every look. None if it was false at the last one."""
+    """Since when `is_well` has been continuously true, or None."""
     whole_since: float | None = None
-    """The same for `is_whole`."""
+    """Since when `is_whole` has been continuously true, or None."""
 
     def look(self) -> None:
-        """Update the two times. Call this often."""
+        """Poll the nodes' views. Call periodically."""
         now = self.world.schedule.now
         self.well_since = (self.well_since or now) if self.is_well() else None
         self.whole_since = (self.whole_since or now) if self.is_whole() else None
 
     def is_well(self, entry: str = "") -> bool:
-        """Return True if all nodes are up and see each other, even if one still recovers its disk.
+        """Return True if all nodes are up and see each other, even during disk recovery.
 
-        `entry` must see them too. It may have left the ring without having heard of that.
+        The coordinator `entry` must see them too; it may have left the ring without knowing.
         """
         names = self.world.present()
         nodes = [self.world.hosts[name].node for name in ([*names, entry] if entry else names)]
         return all(n and n.view.joined and all(map(n.view.is_healthy, names)) for n in nodes)
 
     def is_whole(self, away: Sequence[str] = ()) -> bool:
-        """Return True if all nodes are up, see each other, and have recovered lost disks.
+        """Return True if all nodes are up, see each other, and have finished disk recovery.
 
-        The nodes `away` do not count, and nobody may see them.
+        The nodes in `away` are excluded, and must be seen as down.
         """
         names = self.world.present()
         return all(
@@ -51,7 +51,7 @@ class NodeViews:
         )
 
     def mistaken(self) -> list[str]:
-        """Return as text each belief of a node that a member is up, although that is gone."""
+        """Describe each case in which a node considers a stopped member to be up."""
         running = self.world.running()
         return [
             f"{name} believes that {member.name} is up"
@@ -71,7 +71,7 @@ class NodeViews:
         return at is not None and at <= since and name not in self.world.absent
 
     def is_outdated(self, name: str, change: BucketChange) -> bool:
-        """Return True if a node neither knows a change nor asks the others before it serves."""
+        """Return True if a node missed a bucket change, and would serve without catching up."""
         node = self.world.hosts[name].node
         if node is None or node.view.peers.unmet or node.view.gossip.is_mute:
             return False

@@ -1,14 +1,8 @@
-"""Checks that the Merkle trees of two owners differ where their records differ (I6).
+"""Checks that two owners' Merkle trees differ wherever their records differ (I6).
 
-Anti-entropy repairs only what the trees show as different. At rest a wrong tree may go unnoticed,
-because something else has repaired the records. So the oracle compares records and trees about once
-a second during the run, even if the owners cannot reach each other.
-
-A tree hears of a commit a little later, and much later if its node is paused or its disk stalls. So
-a fault is reported only if two looks in a row find the same two records, and both nodes worked
-normally each time.
-
-Few rows differ. Only these and the rows that commits have changed are compared.
+Other repair mechanisms could mask a wrong tree by the end of a run, so changed and differing rows
+are compared about once a second, even across partitions. Trees lag behind commits, so a violation
+requires the same two records in consecutive checks, on nodes that are neither paused nor slow.
 """
 
 from __future__ import annotations
@@ -29,7 +23,7 @@ if TYPE_CHECKING:
     from dynamo.sim.oracle.ring_changes import RingChecks
 
 AGAIN_S = 1.0
-"""Time between two looks."""
+"""Interval between checks."""
 
 Pair = tuple[bytes, str, str]
 """A row, and two of its owners."""
@@ -37,18 +31,18 @@ Pair = tuple[bytes, str, str]
 
 @attrs.define(eq=False)
 class TreeChecks:
-    """The comparison of Merkle trees with records during the run."""
+    """Periodically compares Merkle trees with the stored records."""
 
     rings: RingChecks
     _looked_at: float = float("-inf")
     _differing: dict[Pair, tuple[Record, Record]] = attrs.field(factory=dict)
-    """The records that differed at the last look, on nodes that worked normally."""
+    """The records that differed between healthy nodes at the last check."""
 
     _told: set[Pair] = attrs.field(factory=set)
     """The pairs that have been reported."""
 
     def look(self) -> None:
-        """Compare trees and records if the last time was `AGAIN_S` ago. Call this often."""
+        """Compare trees and records, at most once per `AGAIN_S`."""
         now = self.rings.world.schedule.now
         if now - self._looked_at < AGAIN_S:
             return
@@ -66,8 +60,7 @@ class TreeChecks:
             self._look_at(row, at_work, before)
 
     def _of(self, name: str) -> MerkleIndex | None:
-        """Return the trees of a node, or None if it does not work normally or they are not
-        complete."""
+        """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
         host = self.rings.world.hosts[name]
         node, machine, drive = host.node, host.machine, host.drive
         if node is None or machine.paused or machine.burden or drive.stalled or drive.slow > 1.0:
@@ -91,7 +84,7 @@ class TreeChecks:
                 continue
             damaged = self._is_damaged(one, row) or self._is_damaged(other, row)
             if damaged or one not in at_work or other not in at_work:
-                registry.touched[row] = None  # Compare this row again at the next look.
+                registry.touched[row] = None  # Retry at the next check.
                 continue
             pair = (row, one, other)
             self._differing[pair] = (mine, theirs)
@@ -101,10 +94,9 @@ class TreeChecks:
                 self._compare(pair, found, at_work)
 
     def _is_damaged(self, name: str, row: bytes) -> bool:
-        """Return True if the row is corrupt, whether the node has noticed it or not.
+        """Return True if a row is corrupt, even undetected or restored from a snapshot.
 
-        The tree describes the row as it was, until it is repaired. A disk that was put back to an
-        old state may have such a row from the start.
+        Until the repair, the tree reflects the row's original value.
         """
         data = self.rings.world.hosts[name].drive.view().get(RECORDS, row) or b""
         return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
@@ -129,7 +121,7 @@ class TreeChecks:
 
 
 def _leaf(merkle_index: MerkleIndex, found: Located) -> int:
-    """Return the hash of the leaf in which a key lies."""
+    """Return the hash of the leaf that contains a key."""
     bucket_id = found.bucket.bucket_id
     partition, leaf = merkle_index.shape.locate(position(bucket_id, found.file[1].encode()))
     return merkle_index.leaves(merkle_index.copies_of(bucket_id), partition)[leaf]

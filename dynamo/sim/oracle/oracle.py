@@ -1,11 +1,8 @@
-"""All checks of a run, and the order in which they come.
+"""Assembles and sequences all checks of a run.
 
-    oracle = Oracle(world, history, tally, clients)  # before any node starts
-    ...  # the run
-    oracle.settle()  # after all faults have ended
-
-Some checks run at each commit, acknowledgement and read. `Oracle.settle` runs the others, when the
-cluster has come to rest.
+oracle = Oracle(world, history, tally, clients)  # before any node starts
+...  # the run, with checks at each commit and response
+oracle.settle()  # the final checks, after all faults are healed
 """
 
 from __future__ import annotations
@@ -37,21 +34,20 @@ from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
 
 SETTLE_S = 120.0
-"""Time in which the cluster must come to rest."""
+"""Timeout for convergence."""
 
 STEP_S, SOON_S = 1.0, 0.02
-"""Steps in which virtual time passes until the cluster is at rest, and until all nodes see each
-other. The second one is short, because hints are delivered soon afterwards."""
+"""Polling intervals for convergence, and for all nodes to see each other. The latter is short,
+because hinted handoff follows soon after."""
 
 WHOLE_S = 15.0
-"""Time that the nodes get to notice who is up. If it is not enough, the checks that depend on it
-are skipped."""
+"""Timeout for liveness views to converge. If it expires, dependent checks are skipped."""
 
 STAMP_S = 0.002
-"""Time by which two writes may differ and still have stamps in either order."""
+"""Writes closer together than this may have timestamps in either order."""
 
 LOOK_S = 0.25
-"""Time between two looks at the rings and the Merkle trees."""
+"""Interval of the periodic checks."""
 
 
 class Oracle:
@@ -85,8 +81,8 @@ class Oracle:
         self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
         self.live.tokens = ContextTokens([None], self)
         self.reads_mend = True
-        """True if `settle` tests read repair. If not, it reads some keys later, so that reads do
-        not hide faults of anti-entropy."""
+        """True if `settle` tests read repair. Otherwise it avoids reads that would mask failures of
+        anti-entropy."""
 
         self._clock_errors = (0.0, 0.0)
         """The lowest and the highest error of any wall clock so far, in seconds."""
@@ -99,12 +95,9 @@ class Oracle:
         world.schedule.callLater(LOOK_S, self._look)
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
-        """Record that a drive lost or damaged durable data, was wiped, or was put back to an old
-        state.
+        """Record that a drive was corrupted, wiped or rolled back, and exempt data only it had.
 
-        Data that only this drive had is excused from now on. `knowing` is True if the node finds
-        the damage by a checksum. It must then ask other owners before it answers, so its reads are
-        not excused.
+        `knowing` means that checksums reveal the damage, so stale reads remain violations.
         """
         if name not in self.registry.mirrors:
             return  # The node has left the ring, so its data does not matter any more.
@@ -120,11 +113,11 @@ class Oracle:
         return self.rings.latest
 
     def joins(self, name: str) -> None:
-        """Follow a machine that joins the cluster with an empty drive."""
+        """Start tracking a node that joins with an empty drive."""
         self.world.hosts[name].drive.watch(self.registry.watch(name))
 
     def goes(self, name: str) -> None:
-        """Stop following a node that is in no ring, and check that it takes nothing along."""
+        """Stop tracking a node that is out of the ring, and check that no data is lost with it."""
         self.rings.departed(name)
 
     def serves(self, text: str) -> None:
@@ -132,20 +125,15 @@ class Oracle:
         self.live.broken("I16", text)
 
     def lags(self, row: bytes) -> bool:
-        """Return True if the row belongs to a key that was written during a partition, and its
-        owners still differ.
-
-        Faults prefer to damage such rows.
-        """
+        """Return True if a row was written during a partition and its replicas still differ."""
         found = self.registry.locate(row)
         known = found is not None and found.file[1].startswith(APART_KEYS)
         return known and bool(self._rest.unequal([row]))
 
     def settled(self) -> bool:
-        """Return True if the cluster is at rest.
+        """Return True if the cluster has converged.
 
-        No client is busy, and all nodes are up and see each other. No hints are left, all damage is
-        repaired, and the owners of each key hold equal records.
+        Clients are idle, all nodes see each other, no hints or damage remain, and replicas match.
         """
         registry = self.registry
         if not self._clients.idle():
@@ -163,7 +151,7 @@ class Oracle:
         return self._codes.has_recovered()
 
     def _finish_coding(self) -> None:
-        """Wait until codes have nothing left to do, and check them. Virtual time passes."""
+        """Advance time until erasure coding has finished, and check the result."""
         if self.registry.coded.spare and not self.rings.why_not_steady():
             self.world.run_until(lambda: not any(self._codes.faults()), STEP_S, SETTLE_S)
             self._codes.check()
@@ -179,7 +167,7 @@ class Oracle:
         )
 
     def _keeps_for_dead_uploads(self) -> bool:
-        """Return True if a node has yet to notice that an upload has ended with its process."""
+        """Return True if a node still pins chunks for an upload whose coordinator may have died."""
         hosts = self.world.hosts.values()
         return any(host.starts > (host.node is not None) for host in hosts) and any(
             host.node.records.uses.keeps_for_uploads for host in hosts if host.node is not None
@@ -194,9 +182,9 @@ class Oracle:
         return list(self._unequal)
 
     def cut_off(self, away: Sequence[str]) -> None:
-        """Check what the other nodes show while the nodes `away` are cut off.
+        """Check reads on the majority side while the nodes in `away` are partitioned.
 
-        There must be no other fault. Virtual time passes.
+        No other fault may be active. Advances virtual time.
         """
         if self.rings.why_not_steady():
             return
@@ -209,11 +197,10 @@ class Oracle:
         release: Callable[[], None] = lambda: None,
         rot: Callable[[], None] = lambda: None,
     ) -> None:
-        """Wait until the cluster is at rest, and check it. Virtual time passes.
+        """Advance time until the cluster has converged, and run the final checks.
 
-        At first, the disks of nodes that were cut off stand still, so that hints for them wait.
-        `release` ends this after the checks that need waiting hints. `rot` is called last. It
-        damages data that nobody reads, and the cluster must repair it.
+        `release` is called after the checks that need pending hints, to unblock hinted handoff.
+        `rot` is called later, to corrupt unread data that the scrub must repair.
         """
         rest, repair = self._rest, RepairChecks(self._rest)
         if self.reads_mend:
@@ -222,7 +209,7 @@ class Oracle:
         self.world.run_until(self._nodes.is_whole, SOON_S, WHOLE_S)
         if self._nodes.is_whole() and not self.rings.why_not_steady():
             returned, rows = PendingHintChecks(rest), self._unequal_now()
-            # A read repairs what it finds. If anti-entropy is to be tested, leave it some keys.
+            # When testing anti-entropy, leave some keys untouched by read repair.
             returned.readable(rows if self.reads_mend else returned.hinted(rows))
         release()
         if self.reads_mend:
@@ -253,11 +240,11 @@ class Oracle:
             FeedChecks(rest).check(self._clients.readers)
         ExactChecks(rest).check_memo()
         if not self.world.run_until(lambda: not self._nodes.mistaken(), STEP_S, SETTLE_S):
-            # Tombstones and fragments would wait for that member for ever.
+            # Garbage collection of tombstones and fragments would wait for that member forever.
             self.live.broken("I6", f"At rest, {self._nodes.mistaken()[0]}")
 
     def _look(self) -> None:
-        """Update the data of checks that depend on time. This runs every `LOOK_S` seconds."""
+        """Run the periodic checks, and reschedule."""
         self.rings.look()
         self._trees.look()
         self._nodes.look()

@@ -1,11 +1,8 @@
-"""Checks that data has moved to its new owners when reads switch to another ring (I16).
+"""Checks that data has reached its new owners when reads switch to a new ring (I16).
 
-After a ring becomes pending, some nodes still use the previous layout, and write to the old ring
-alone. When no live node does so any more, the new owners pull the older data. Hints for nodes that
-are down are passed on to them. So all data that was on a disk by then must be at its new owners
-when reads switch.
-
-If a new owner was down, it is checked when it is back and reports that it is complete.
+Once no live node writes only to the old ring, the new owners pull existing data, and pending hints
+are forwarded to them. Everything stored by then must have arrived when reads switch. A new owner
+that was down is checked once it reports that it has caught up.
 """
 
 from __future__ import annotations
@@ -27,7 +24,7 @@ from dynamo.sim.world.world import World
 
 
 class AdoptedLayouts(Protocol):
-    """The part of `RingChecks` that the checks of moved data use."""
+    """The interface that `OwnershipTransferChecks` requires of `RingChecks`."""
 
     world: World
     live: OperationChecks
@@ -40,7 +37,7 @@ class AdoptedLayouts(Protocol):
 
 @attrs.frozen
 class Debt:
-    """A write that a node missed while it was down, and must have when it is complete again."""
+    """A write that a node missed while down, and must have after catching up."""
 
     write: Write
     dot: Dot
@@ -50,26 +47,23 @@ class Debt:
 
 @attrs.define(eq=False)
 class OwnershipTransferChecks:
-    """The checks of the data that a change of the ring moves."""
+    """Checks the data transfers of a ring change."""
 
     rings: AdoptedLayouts
     before: float = float("-inf")
-    """Last time at which a live node used an older layout than the pending one. Data that was on a
-    disk by then must move."""
+    """When a live node last used a layout older than the pending one. All earlier data must
+    move."""
 
     _debts: dict[str, list[Debt]] = attrs.field(factory=dict)
     """Writes that nodes missed while they were down, by node."""
 
     _hindered: set[str] = attrs.field(factory=set)
-    """Members that did not use the latest layout while their disk could store nothing."""
+    """Members that could not adopt the latest layout because of a stalled or full disk."""
 
     # During the change.
 
     def look(self, unseen: set[str]) -> None:
-        """Update `before`, and check the nodes that are complete again. Call this often.
-
-        `unseen` are the nodes that were down during the change.
-        """
+        """Poll the transfer, and check nodes that have caught up. `unseen` nodes have been down."""
         rings = self.rings
         behind = [] if rings.latest.stage == "steady" else self._behind(rings.latest, unseen)
         if rings.latest.stage == "coming" and behind:
@@ -92,9 +86,10 @@ class OwnershipTransferChecks:
         ]
 
     def followed(self, before: Layout, layout: Layout, unseen: set[str], waited_s: float) -> None:
-        """Check that a step was decided only after all live members used the layout before it
-        (I16). That one is `waited_s` seconds old. A member whose disk did not take it is waited
-        for only `FOLLOW_S` seconds."""
+        """Check that a ring change advanced only after all live members adopted `before` (I16).
+
+        Members with an unwritable disk are exempt once `waited_s` reaches `FOLLOW_S`.
+        """
         hindered, self._hindered = self._hindered, set()
         if layout.version != before.version + 1:
             return
@@ -114,8 +109,7 @@ class OwnershipTransferChecks:
     # When reads switch to the pending ring.
 
     def go_over(self, coming: Layout, away: set[str]) -> None:
-        """Check that the new owners have all data. The nodes in `away` were down and are checked
-        later."""
+        """Check that the new owners have all data. Defer the check for the down nodes in `away`."""
         rings, live = self.rings, self.rings.live
         for v, dot in self._owed():
             now = rings.owners_by(coming.members, dot[0])
@@ -146,8 +140,7 @@ class OwnershipTransferChecks:
         return node is not None and node.view.layouts.synced >= coming.version
 
     def _had(self, dot: Dot, owner: str) -> bool:
-        """Return True if an owner had the version on disk when all nodes began to use the
-        layout."""
+        """Return True if an owner had the version when the last node adopted the pending layout."""
         return self.rings.live.registry.arrivals.everywhere(dot, (owner,), self.before, {})
 
     def _owed(self) -> Iterator[tuple[Write, Dot]]:
@@ -162,7 +155,7 @@ class OwnershipTransferChecks:
                         yield v, dot
 
     def _passed_on(self, coming: Layout, away: set[str]) -> None:
-        """Check that the new owners know everything for which other nodes still keep hints."""
+        """Check that the data of all pending hints has been forwarded to the new owners."""
         registry = self.rings.live.registry
         for keeper, note in registry.noted.before(self.before):
             if keeper in away or keeper not in registry.mirrors:
@@ -183,7 +176,7 @@ class OwnershipTransferChecks:
     # When a node is back.
 
     def _is_whole(self, member: str) -> bool:
-        """Return True if a node that was down takes part again and reports that it is complete."""
+        """Return True if a node that was down reports that it has caught up, or has left."""
         rings = self.rings
         if member in rings.world.absent:
             return True

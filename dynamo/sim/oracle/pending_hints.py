@@ -1,7 +1,6 @@
-"""Checks of what nodes show while hints still wait to be delivered (I1, I3).
+"""Checks reads and listings while hints are undelivered (I1, I3).
 
-They run once while some nodes are cut off and only the others answer, and once as soon as all nodes
-see each other again. Keys are read and buckets are listed, with the bucket's own R and with R=1.
+The checks run during a partition and right after it heals, with the default R and with R=1.
 """
 
 from __future__ import annotations
@@ -19,39 +18,36 @@ from dynamo.sim.world.history import FileId, Write, path
 from dynamo.sim.world.schedule import START_S
 
 OVER_S = 6.0
-"""Time after an acknowledgement until no message about the write is on its way any more."""
+"""Time after an acknowledgement until none of the write's messages is still in flight."""
 
 FILES_MAX = 24
-"""Number of keys that are read while some nodes are cut off."""
+"""Maximum number of keys read during a partition."""
 
 
 @attrs.frozen
 class Shown:
-    """The versions of a key that a node shows if R nodes are asked."""
+    """The versions of a key that one read or listing returned."""
 
     node: str
     file: FileId
     r: int
     ids: frozenset[str]
-    """Ids of the writes."""
 
     newest: bool
     """True if this is from a listing, which shows only the newest version."""
 
     @property
     def told(self) -> str:
-        """Return this answer as text."""
+        """A description for violation messages."""
         what = "the listing" if self.newest else "a read"
         return f"{what} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
 
 
 class PendingHintChecks(FinalChecks):
-    """The reads and listings that are sent while hints wait."""
-
     # When all nodes are back.
 
     def hinted(self, rows: Sequence[bytes]) -> list[bytes]:
-        """Return those of the rows for which some node keeps a hint for an owner."""
+        """Return the rows that have a pending hint for one of their owners."""
         return [
             row
             for row in rows
@@ -60,20 +56,19 @@ class PendingHintChecks(FinalChecks):
         ]
 
     def readable(self, rows: Sequence[bytes]) -> None:
-        """Check that reads and listings show what W nodes acknowledged, before hints are delivered.
+        """Check that acknowledged writes are visible before their hints are delivered.
 
-        An owner that was down says that it may have missed something. Then the fallbacks are asked
-        too.
+        A returning owner reports that it may be stale, so fallbacks are queried too.
         """
         files = self._files(rows)
         nodes = self.world.running()
-        # This must be known before the reads, because they repair records and change hints.
+        # Compute this first, since read repair changes records and hints.
         known = {v.id for p in files for v in self._writes(p) if self._is_known_of(v)}
         for shown in self._ask(files, nodes):
             self._abreast(shown, known)
 
     def _abreast(self, shown: Shown, known_of: set[str]) -> None:
-        """Check that an answer shows the versions it must, and none that was replaced."""
+        """Check that a response has all required versions, and no superseded one."""
         file, r = shown.file, shown.r
         lacking = self._lacking(shown, lambda v: self._met(v, r) or v.id in known_of)
         if lacking:
@@ -92,16 +87,15 @@ class PendingHintChecks(FinalChecks):
             )
 
     def _met(self, write: Write, r: int) -> bool:
-        """Return True if any R nodes include one of the W nodes that acknowledged the write."""
+        """Return True if R + W > N for this write."""
         n, _, w = n_r_w(write.bucket, self.live.members, w=write.w)
         return r + w > n
 
     def _is_known_of(self, v: Write) -> bool:
-        """Return True if each owner has the version, or was down and knows that a hint of it may
-        wait.
+        """Return True if each owner has the write, or was down and expects hints.
 
-        Such an owner does not count in a quorum until the nodes with hints for it have answered. An
-        owner that was up but did not answer in time knows nothing of its hints.
+        Such an owner counts toward a quorum only once the hint holders have responded. An owner
+        that merely timed out is unaware of its hints.
         """
         if v.ended + OVER_S > self.world.schedule.now:
             return False
@@ -111,13 +105,10 @@ class PendingHintChecks(FinalChecks):
                 return True
         return False
 
-    # While some nodes are cut off.
+    # During a partition.
 
     def reachable(self, rows: Sequence[bytes], away: Sequence[str]) -> None:
-        """Check that reads and listings show every version that a reachable owner has.
-
-        This holds however many fallbacks answer that never heard of the version.
-        """
+        """Check that empty responses from fallbacks never hide a reachable owner's version."""
         few = [row for row in rows if self._few(row, away)]
         nodes = [node for node in self.world.running() if node not in away]
         began = self.world.schedule.now
@@ -131,16 +122,13 @@ class PendingHintChecks(FinalChecks):
                 self._lost(lacking, shown, f"while {', '.join(away)} are cut off")
 
     def _few(self, row: bytes, away: Sequence[str]) -> bool:
-        """Return True if some owners are cut off, but not all.
-
-        Then fallbacks could make up a quorum without the other owners.
-        """
+        """Return True if some, but not all, of a row's owners are partitioned away."""
         owners = self.rest.owners(row)
         return 0 < sum(owner not in away for owner in owners) < len(owners)
 
     def _is_there(self, v: Write, away: Sequence[str], began: float, r: int) -> bool:
-        """Return True if an owner that can be reached had the version when the reads `began`, and
-        fewer than `r` such owners lacked it. So many would be a quorum without any fallback."""
+        """Return True if, at `began`, a reachable owner had the write and fewer than `r` lacked
+        it."""
         if v.ended + OVER_S > began:
             return False
         arrivals, spoiled = self.registry.arrivals, self.live.spoiled
@@ -152,7 +140,7 @@ class PendingHintChecks(FinalChecks):
                 return True
         return False
 
-    # For both.
+    # Shared helpers.
 
     def _writes(self, file: FileId) -> list[Write]:
         return self.history.at.get(file, [])
@@ -191,10 +179,7 @@ class PendingHintChecks(FinalChecks):
         return found
 
     def _lacking(self, shown: Shown, due: Callable[[Write], bool]) -> Write | None:
-        """Return a version that the answer should contain but does not, or None.
-
-        `due` tells which versions it should contain.
-        """
+        """Return a write that is required according to `due` but missing from `shown`, or None."""
         writes = self._writes(shown.file)
         lost = self.registry.losses.unkeepable
         owed = [v for v in causality.owed(writes) if v.id not in lost and due(v)]

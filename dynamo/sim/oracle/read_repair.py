@@ -1,8 +1,7 @@
-"""Checks that a read repairs the owners that it finds stale (I6).
+"""Checks that read repair updates stale replicas (I6).
 
-Hints and anti-entropy would repair them as well. So these tasks are paused through the API of every
-node when the faults are over, as an operator could do it. Then some keys whose owners differ are
-read with R=N. A second later each owner must know what any of them knew before.
+With hinted handoff and anti-entropy paused, diverged keys are read with R=N. A second later, every
+owner must have the merged record.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ from dynamo.sim.oracle.disk_mirror import covers, describe
 from dynamo.sim.oracle.quiescent import FinalChecks
 
 TASKS = ("handoff", "antientropy", "tombstones")
-"""The background tasks that are paused. The last one purges records that all owners hold."""
+"""The background tasks that could otherwise modify the records under test."""
 
 KEYS_MAX = 8
-"""Number of keys that are read."""
+"""Maximum number of keys to read."""
 
 STEP_S = 5.0
 """Longest duration of one step of a background task."""
 
 SOON_S = 1.0
-"""Time in which a read repairs the owners. Anti-entropy would need ten seconds."""
+"""Time allowed for read repair; well below the anti-entropy interval."""
 
 
 @attrs.frozen
@@ -41,35 +40,25 @@ class Asked:
     node: str
     owners: tuple[str, ...]
     known: Record
-    """The versions that the owners knew together before the read."""
+    """The merge of all owners' records before the read."""
 
 
 class RepairChecks(FinalChecks):
-    """The test of read repair."""
-
     paused: bool = False
     """True if every node has confirmed that its tasks are paused."""
 
     def pause(self) -> None:
-        """Pause everything that repairs records, except reads. Virtual time passes.
-
-        A step that is in progress still ends. It could remove a tombstone from one owner after
-        another, so this waits for it.
-        """
+        """Pause background repair, and advance time until steps in progress have finished."""
         self.paused = not self._refusing("pause")
         self.world.run_for(STEP_S)
 
     def resume(self) -> None:
-        """Let the paused tasks go on."""
         for node in self._refusing("resume"):
             if node in self._nodes():
                 self.broken("I15", f"{node} did not resume its paused background tasks")
 
     def mended(self, rows: Sequence[bytes]) -> None:
-        """Read some of the rows whose owners differ, and check that this repairs them (I6).
-
-        Virtual time passes. Nothing is checked if another task might have repaired them.
-        """
+        """Read some diverged rows, and check that they are repaired (I6). Requires `pause`."""
         nodes = self._nodes()
         due = [row for row in rows if self._is_due(row)][:KEYS_MAX] if self.paused else []
         asked = [self._asked(row, nodes[n % len(nodes)]) for n, row in enumerate(due)]
@@ -83,11 +72,10 @@ class RepairChecks(FinalChecks):
     # Reads.
 
     def _is_due(self, row: bytes) -> bool:
-        """Return True if the owners differ and a read has to repair all of them.
+        """Return True if a row's replicas differ, and a read must repair all of them.
 
-        An owner that also keeps a copy for others answers with both merged, so it is left out. So
-        is one whose disk stands still. An owner with a corrupt row does not answer, and then the
-        read is not judged. With versioning, a read is a scan, which leaves repairs to anti-entropy.
+        Excludes owners with a stalled disk, or with a fallback replica that is merged into their
+        reply. Also excludes versioned buckets, whose reads are scans without read repair.
         """
         found = self.registry.locate(row)
         if found is not None and versioning_of(found.bucket.properties):
@@ -102,7 +90,7 @@ class RepairChecks(FinalChecks):
         return any(not record.has_same_versions(records[0]) for record in records[1:])
 
     def _asked(self, row: bytes, node: str) -> Asked:
-        """Return the read to send, with what the owners know now."""
+        """Prepare a read, capturing the owners' current records."""
         registry, owners = self.registry, self.rest.owners(row)
         known, latest = EMPTY, registry.is_latest(row)
         for owner in owners:
@@ -115,8 +103,7 @@ class RepairChecks(FinalChecks):
         return requests.on_object(b"GET", *found.file, {"r": str(len(of.owners))}, [])
 
     def _judge(self, of: Asked, answer: Response) -> None:
-        """Check the owners after a read. If one of them did not answer in time, the read proves
-        nothing. Nor does it if an owner has coded the file since, and freed the chunks to copy."""
+        """Check the replicas after a read, unless an owner timed out or erasure-coded the file."""
         registry = self.registry
         counted = answer.header(b"x-dynamo-replicas").split(", ")
         if not set(hosts_of(of.owners)) <= set(counted) or self._was_coded_since(of):
@@ -156,10 +143,8 @@ class RepairChecks(FinalChecks):
         return list(dict.fromkeys(refusing))
 
     def _ask(self, work: Sequence[tuple[str, bytes]]) -> list[Response]:
-        """Send requests at once and return their answers. Virtual time passes.
-
-        A request is sent again if it went out on a connection from before the node's last start.
-        """
+        """Send requests concurrently and await the responses, retrying once on stale
+        connections."""
         answers: dict[int, Response] = {}
         left = list(range(len(work)))
         for _ in range(2):

@@ -1,10 +1,7 @@
-"""Checks that nothing is lost when the ring changes (I16).
+"""Checks that ring changes lose no data (I16).
 
-The oracle learns the layouts from the drives. If any drive adopts a layout, it has been decided. So
-two drives must not adopt different layouts with the same version.
-
-When a node has left the ring, its drive does not count any more, and its data must be on other
-drives. Data that only this node had is excused only if it was removed while it was down.
+A layout stored on any drive is decided, so all drives must agree on each version. When a node
+leaves, its data must exist on other drives, unless it was removed while down.
 """
 
 from __future__ import annotations
@@ -30,13 +27,12 @@ from dynamo.sim.world.history import Write, path
 from dynamo.sim.world.world import World
 
 MARGIN_S = 0.3
-"""Time before a write in which no drive may have adopted another layout, if the write is to be
-checked against the present one."""
+"""A write is checked against a layout only if that was adopted at least this long before."""
 
 
 @attrs.define(eq=False)
 class RingChecks:
-    """The layouts on all drives, and the checks when they change."""
+    """Tracks the layout on each drive, and checks each transition."""
 
     world: World
     live: OperationChecks
@@ -50,19 +46,18 @@ class RingChecks:
     """Time at which the first drive adopted `latest`."""
 
     moving: OwnershipTransferChecks = attrs.field(init=False)
-    """The checks of the data that a change moves."""
 
     _coming_at: float = float("-inf")
     """Time at which the last pending ring was decided."""
 
     _by_version: dict[tuple[int, int], Layout] = attrs.field(factory=dict)
-    """All layouts, by birth and version."""
+    """All layouts, by cluster lineage id and version."""
 
     _held: dict[str, Layout] = attrs.field(factory=dict)
-    """The layout on each drive."""
+    """The current layout on each drive."""
 
     _before: dict[str, Layout] = attrs.field(factory=dict)
-    """The layout that each drive had before."""
+    """The previous layout on each drive."""
 
     _unseen: set[str] = attrs.field(factory=set)
     """Members that were down at any time during the present change."""
@@ -100,7 +95,7 @@ class RingChecks:
             self._changed(before, layout, waited_s)
 
     def _changed(self, before: Layout, layout: Layout, waited_s: float) -> None:
-        """Run the checks that are due when a new layout is decided, `waited_s` after the last."""
+        """Check a newly decided layout, which follows `before` by `waited_s`."""
         if layout.has_disks or any(disks.listed for disks in self.world.disks.values()):
             ring = self._ring(layout.next_members)
             for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
@@ -129,14 +124,14 @@ class RingChecks:
             self._registry.touched.update(all_rows)
 
     def look(self) -> None:
-        """Record which members are down while the ring changes. Call this often."""
+        """Poll which members are down during a ring change."""
         if self.latest.stage != "steady":
             self._look_at(self.latest)
         self.moving.look(self._unseen)
 
     def _look_at(self, layout: Layout) -> None:
         views = [h.node.view for h in self.world.hosts.values() if h.node is not None]
-        # A node that is cut off believes that all others are down. This must not excuse them.
+        # Ignore the views of isolated nodes, which consider all others down.
         views = [view for view in views if _is_seen(view.name, views)]
         for member in layout.names():
             there = self.world.hosts[member].node is not None
@@ -183,10 +178,10 @@ class RingChecks:
         return self._rings[members]
 
     def why_not_steady(self) -> str:
-        """Return what is missing until the ring is at rest, or "".
+        """Return why the ring has not converged, or "".
 
-        At rest, all nodes of the cluster use the same steady layout. It contains each host with
-        the weight, the processes and the disks from its configuration.
+        All nodes must use the same steady layout, matching each host's configured weight, processes
+        and disks.
         """
         latest, world = self.latest, self.world
         if latest.stage != "steady":
@@ -213,15 +208,14 @@ class RingChecks:
             else f"The weights and sizes are {weights}, but should be {wanted}."
         )
 
-    # Where data has to be.
+    # Data placement.
 
     def by_all_rings(self, write: Write, holders: Iterable[str], excused: int) -> None:
-        """Check that an acknowledged strict write has W owners in each ring.
+        """Check that an acknowledged strict-quorum write is on W owners in each ring.
 
-        Both rings are checked only if all nodes have used the latest layout since before the write.
-        The ring that reads use is checked in any case. A node with a much older layout cannot
-        write, because the others refuse its requests. `excused` is the number of drives that may
-        have lost the write.
+        The read ring is always checked, since peers reject writes with a much older layout. The
+        second ring is checked only if all nodes had the latest layout before the write. `excused`
+        drives may have lost the write.
         """
         if write.quorum not in (None, "strict") or BUCKETS[write.bucket].quorum != "strict":
             return
@@ -252,10 +246,7 @@ class RingChecks:
                     self.live.tally.held("I16")
 
     def _handed_over(self, layout: Layout) -> None:
-        """Check that strict reads still find all strict writes when they switch to a new ring.
-
-        Enough of its owners must have each write, so that R of them cannot miss it.
-        """
+        """Check that every read quorum of the new ring overlaps every strict-quorum write."""
         ring = self._ring(layout.members)
         for file, writes in self.live.history.at.items():
             if file[0] in BUCKETS and BUCKETS[file[0]].quorum == "strict":
@@ -265,11 +256,7 @@ class RingChecks:
                         self._is_with(v, ring, r)
 
     def _pulled(self, coming: Layout) -> None:
-        """Check that the new owners have the old data when reads switch to their ring.
-
-        If all owners had a version before the ring was pending, each new owner must have it. New
-        owners that were down are excused.
-        """
+        """Check that fully replicated writes have reached all live new owners when reads switch."""
         now, then = self._ring(coming.members), self._ring(coming.second_members)
         away = {*self._unseen, *self.live.spoiled}
         for file, writes in self.live.history.at.items():
@@ -295,7 +282,7 @@ class RingChecks:
                         self.live.tally.held("I16")
 
     def _is_with(self, v: Write, ring: Ring, r: int) -> None:
-        """Check that R owners in a ring cannot miss a write."""
+        """Check that every set of R owners in `ring` includes a replica of the write."""
         registry, live = self._registry, self.live
         for row in sorted({dot[0] for dot in registry.dots.get(v.id, ())}):
             owners, holders = self._owners(ring, row), live.holders(v) or ()
@@ -322,8 +309,7 @@ class RingChecks:
     # Nodes that leave.
 
     def departed(self, gone: str, *, is_removed: bool = False) -> None:
-        """Stop following a node that has left the ring, and check that its data is on other
-        drives."""
+        """Stop tracking a node that has left the ring, and check that its data exists elsewhere."""
         registry, world = self._registry, self.world
         excused = is_removed and gone in self._unseen
         world.absent[gone] = None
@@ -362,15 +348,13 @@ class RingChecks:
                 self.live.tally.held("I16")
 
     def cleared(self, drive: str, row: bytes, old: Record) -> bool:
-        """Return True if a drive may drop a record because other nodes own it.
+        """Return True if a drive may delete a record that it no longer owns.
 
-        The layout on the same drive decides. Its node must own the key in neither ring. If an owner
-        leaves, the pending owners count too, and a removed one does not. Every owner
-        must know all that the record knows. If an owner's row is corrupt, the data from before the
-        damage counts, because the owner will repair the row.
+        By the drive's own layout, it must own the key in neither ring, and every owner must have
+        the record. If an owner is leaving, pending owners count too, and removed ones do not. A
+        corrupt row counts with its original value, since it will be repaired.
 
-        A cleanup that is in progress when the next layout arrives may end under the old one, until
-        the node uses the next one.
+        A cleanup in progress may finish under the previous layout until the node acks the new one.
         """
         layouts, node = [self._held.get(drive, NONE)], self.world.hosts[drive].node
         if node is not None and node.view.layouts.acked_version < layouts[0].version:
@@ -394,8 +378,7 @@ class RingChecks:
         return True
 
     def strangers(self, row: bytes) -> list[str]:
-        """Return the nodes that hold a record without being an owner. This is wrong only at
-        rest."""
+        """Return the non-owners that still store a record, which is legal until convergence."""
         owners = self.owners(row)
         if not owners:
             return []
@@ -403,7 +386,7 @@ class RingChecks:
         return [n for n in mirrors if n not in owners and mirrors[n].records.get(row)]
 
     def uncleared(self, rows: Iterable[bytes]) -> None:
-        """Check at rest that only owners hold records."""
+        """Check that only owners store records after convergence."""
         for row in rows:
             for stranger in self.strangers(row):
                 record = self._registry.mirrors[stranger].records[row]

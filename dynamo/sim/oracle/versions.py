@@ -1,4 +1,4 @@
-"""Checks the buckets with versioning: a version stays until somebody deletes it (I23)."""
+"""Checks that versioned buckets retain every object version until it is deleted (I23)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,8 @@ from dynamo.sim.world.history import VersionListing, path
 
 
 class VersionChecks(FinalChecks):
-    """The checks at rest of all files that keep their versions."""
-
     def check(self) -> None:
-        """List the versions of each file, and judge this listing and all earlier ones."""
+        """List each file's versions, and check that listing and all earlier ones."""
         nodes = self.world.running()
         keeping = {bucket for bucket, about in EXACT.items() if about.versioning == "Enabled"}
         for number, file in enumerate(sorted(p for p in self.history.at if p[0] in keeping)):
@@ -29,10 +27,8 @@ class VersionChecks(FinalChecks):
                 self._require_no_others(listing)
 
     def _require_stored(self, listing: VersionListing) -> None:
-        """Check that every version which any disk ever had is there, under its id.
-
-        So this does not depend on which of the tries of a write has given the client its answer.
-        """
+        """Check that every version ever stored is listed, including those of unanswered
+        attempts."""
         named = {each.version_id for each in self.history.removals.get(listing.file, ())}
         for dot in self.registry.versions:
             found = self.registry.locate(dot[0])
@@ -50,7 +46,7 @@ class VersionChecks(FinalChecks):
                 self.broken("I23", f"{told}, although nobody deleted it")
 
     def _require_acknowledged(self, listing: VersionListing) -> None:
-        """Check that a listing has all that was acknowledged before it, and was not deleted."""
+        """Check that a listing includes all previously acknowledged, undeleted versions."""
         removals = self.history.removals.get(listing.file, ())
         excused = {each.etag for each in removals if each.begun < listing.ended}
         for write in self.history.at[listing.file]:
@@ -65,7 +61,7 @@ class VersionChecks(FinalChecks):
                 self.broken("I23", f"{told}, is not among the versions at {listing.begun:.3f}")
 
     def _require_no_others(self, listing: VersionListing) -> None:
-        """Check that no try has made two versions (I11), and that no deleted one is back (I3)."""
+        """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
         for etag, count in Counter(filter(None, listing.etags.values())).items():
             write = self.history.by_etag.get(etag)
             if write is None or write.file != listing.file:

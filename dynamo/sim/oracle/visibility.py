@@ -1,8 +1,7 @@
-"""The times at which versions reached the drives of their owners, and the data that drives lost.
+"""Tracks when versions reached their owners, and which data disk faults destroyed.
 
-A read must show a version if a quorum has it. It must also show it, whatever R is, if every owner
-has it on disk. An owner that lost data must know that, and ask the others. `Visibility` tells when
-this is so. `Losses` remembers what no system could have kept, so that the oracle can excuse it.
+A version stored on all owners must be visible with any R; `Visibility` determines when that holds.
+`Losses` records unavoidable data loss, which the oracle exempts.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ Dot = tuple[bytes, str, int]
 
 @attrs.define(eq=False)
 class Visibility:
-    """The time at which each version last reached each drive as an owner's copy."""
+    """When each version last arrived on each owner's drive."""
 
     _at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
     """Virtual seconds, by dot and node."""
@@ -35,18 +34,16 @@ class Visibility:
         self._at.get(dot, {}).pop(name, None)
 
     def forget(self, name: str) -> None:
-        """Record that the drive `name` has left the cluster. If its node joins again, the drive is
-        another one."""
+        """Discard the arrival times of a drive that has left the cluster."""
         for at in self._at.values():
             at.pop(name, None)
 
     def everywhere(
         self, dot: Dot, owners: Sequence[str], since: float, spoiled: Mapping[str, float]
     ) -> bool:
-        """Return True if every owner has had the version since `since`.
+        """Return True if all owners had the version by `since`, and one has lost no data since.
 
-        At least one of them must not have lost data since it got the version. The others know that
-        they lost something, and ask this one.
+        The others must detect their loss, and consult that owner.
         """
         at = self._at.get(dot, {})
         if not owners or any(at.get(owner, since + 1.0) > since for owner in owners):
@@ -56,29 +53,27 @@ class Visibility:
 
 @attrs.define(eq=False)
 class Losses:
-    """The data that drives lost, and the versions that old drives brought back."""
+    """Data destroyed by disk faults, and versions resurrected by disk rollbacks."""
 
     history: History
     mirrors: dict[str, Mirror]
     lost: dict[bytes, list[Context]] = attrs.field(factory=dict)
-    """Contexts that only one drive knew when it lost them, by row."""
+    """Causal contexts whose only replica was lost, by row."""
 
     unkeepable: set[str] = attrs.field(factory=set)
-    """Ids of the writes that only one drive had when it lost them."""
+    """Ids of the writes whose only replica was lost."""
 
     undone: set[Dot] = attrs.field(factory=set)
-    """Versions that count as current again. Only one drive knew that a client had replaced or
-    deleted them, and it lost that."""
+    """Versions that are current again, because the only record superseding them was lost."""
 
     put_back: set[str] = attrs.field(factory=set)
-    """Ids of the deleted writes that an old drive brought back after their tombstones were
-    purged."""
+    """Ids of deleted writes that a rollback resurrected after their tombstones were purged."""
 
     _revived: dict[tuple[str, bytes], set[tuple[str, int]]] = attrs.field(factory=dict)
-    """Dots that a drive shows again since it was put back, by node and row."""
+    """Dots restored by a disk rollback, by node and row."""
 
     def was_lost(self, row: bytes, context: Context) -> bool:
-        """Return True if a drive lost a part of the context that no other drive knew."""
+        """Return True if the only replica of part of this causal context was lost."""
         return any(
             counter > 0 and counter <= lost.get(actor, 0)
             for lost in self.lost.get(row, ())
@@ -86,16 +81,14 @@ class Losses:
         )
 
     def is_lost(self, dot: Dot) -> bool:
-        """Return True if only a drive that has lost it may have had this version."""
+        """Return True if this version may have existed only on a drive that lost it."""
         row, actor, counter = dot
         return any(counter <= lost.get(actor, 0) for lost in self.lost.get(row, ()))
 
     def note_put_back(self, name: str, row: bytes, old: Record, now: Record) -> None:
-        """Record the versions that a drive shows again after it was put back to an old state.
+        """Record the versions restored by a disk rollback, and exempt those already purged.
 
-        If no other drive remembers that such a version was deleted, its tombstone was purged, and
-        the version is excused. The tombstone may also be purged a little later, because the drive
-        had agreed to that before. `was_revived` covers this case.
+        `was_revived` covers purges that the drive agreed to earlier, but that complete later.
         """
         self._revived.setdefault((name, row), set()).update({*dots_of(now)} - {*dots_of(old)})
         for version in now.versions:
@@ -108,11 +101,7 @@ class Losses:
                 self.put_back.add(write.id)
 
     def was_revived(self, name: str, row: bytes, version: Version) -> bool:
-        """Return True if a drive has a deleted version only because it was put back to an old
-        state.
-
-        The version is then excused from now on.
-        """
+        """If a disk rollback restored this deleted version, exempt it and return True."""
         if (version.actor, version.counter) not in self._revived.get((name, row), ()):
             return False
         write = self.history.by_etag.get(version.etag)
@@ -121,10 +110,7 @@ class Losses:
         return True
 
     def note_lost(self, row: bytes, old: Record, now: Record) -> None:
-        """Record what was lost when a drive's record changed from `old` to `now`.
-
-        Only data that no other drive has is lost. No system could have kept it.
-        """
+        """Record the data lost when a record regressed from `old` to `now`, unless replicated."""
         self._note_undone(row, old)
         gone = {a: c for a, c in old.context.items() if c > now.context.get(a, 0)}
         if not gone:
@@ -141,10 +127,9 @@ class Losses:
                 self.unkeepable.add(write.id)
 
     def _note_undone(self, row: bytes, old: Record) -> None:
-        """Record the versions of which only the lost record `old` knew that they were replaced.
+        """Record the versions that only the lost record `old` had superseded.
 
-        A delete adds nothing to a context that has all versions already. So the contexts alone do
-        not show that it was lost.
+        A delete need not advance the context, so comparing contexts would miss its loss.
         """
         left = [mirror.known(row) for mirror in self.mirrors.values()]
         for actor, counter in {dot for record in left for dot in dots_of(record)}:
@@ -154,5 +139,5 @@ class Losses:
 
 
 def _has_replaced(record: Record, actor: str, counter: int) -> bool:
-    """Return True if a record knows a version and does not show it any more."""
+    """Return True if a record's context covers a version that the record no longer contains."""
     return knows(record, actor, counter) and (actor, counter) not in dots_of(record)

@@ -11,7 +11,6 @@ from dynamo.sim.undelete.scenario import UndeleteFailure, UndeleteRun
 
 
 def main() -> int:
-    """Run the seeds that the arguments name, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m dynamo.sim.undelete", description=__doc__)
     parser.add_argument("--seeds", type=int, default=20, help="the number of seeds")
     parser.add_argument("--start", type=int, default=1, help="the first of them")

@@ -33,7 +33,7 @@ class UndeleteFailure(Exception):
 
 
 class UndeleteRun:
-    """The run of one seed."""
+    """The undelete simulation for one seed."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed}:undelete")
@@ -43,7 +43,7 @@ class UndeleteRun:
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
 
     def run(self) -> None:
-        """Play the scenario. Raises `UndeleteFailure`."""
+        """Run the scenario. Raise `UndeleteFailure` on a violation."""
         world = self.world
         for name in world.members:
             world.start(name)

@@ -1,5 +1,4 @@
-"""The simulated world: machines with their clocks, disks and network, and the nodes on them.
+"""Simulated machines, clocks, disks and network, assembled by `world`.
 
-`dynamo.sim.world.world` puts the parts together. Three modules only hold data: `plan` (what a run
-will do), `history` (what the clients sent and received) and `tally` (what the oracle found).
+`plan` (scheduled events), `history` (client observations) and `tally` (check results) hold data.
 """

@@ -1,4 +1,4 @@
-"""The setup of simulated TCP connections: listening ports, and attempts to connect to them."""
+"""Simulated TCP connection setup: listening ports, connectors and the handshake."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from dynamo.sim.world.tcp_pipe import RESET
 
 @implementer(IConnector)
 class Connector:
-    """An attempt to connect. If it succeeds, this object stands for the connection."""
+    """An outgoing connection attempt, and the connection once established."""
 
     def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
         self.reactor: Any = reactor
         self._host, self._port, self._factory, self._timeout_s = host, port, factory, timeout
         self._transport: Any = None
         self._timer: IDelayedCall | None = None
-        """Runs while the attempt lasts."""
+        """The connect timeout; None when no attempt is in progress."""
 
     def getDestination(self) -> IPv4Address:
         return IPv4Address("TCP", self._host, self._port)
@@ -82,7 +82,7 @@ class Connector:
 
 
 class _Nowhere:
-    """The transport of an attempt that can only time out."""
+    """The transport for connecting to a nonexistent address, which always times out."""
 
     def __init__(self, connector: Connector) -> None:
         self._connector: Connector | None = connector
@@ -94,15 +94,11 @@ class _Nowhere:
 
 
 AGAIN_S = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
-"""Seconds before each new attempt to deliver an unanswered SYN (RFC 6298). By default, Linux tries
-six more times (`tcp_syn_retries`)."""
+"""SYN retransmission delays (RFC 6298), for Linux's default `tcp_syn_retries` of 6."""
 
 
 class _Greeting:
-    """The TCP handshake: a SYN to the far machine, and a SYN-ACK or a reset back.
-
-    If a packet cannot pass a link, it is sent again later.
-    """
+    """A TCP handshake: SYN, then SYN-ACK or RST, with retransmission over blocked links."""
 
     def __init__(self, network: Network, near: TcpEndpoint, there: Machine, port: int) -> None:
         self._network = network
@@ -145,7 +141,7 @@ class _Greeting:
         self._network.later(self._network.delay(back), self._accepted)
 
     def _waits(self, here: Machine, there: Machine, arrive: Callable[[], None]) -> bool:
-        """Return True if the link holds this packet back. Then `arrive` is called later."""
+        """If the link is buffering packets, queue `arrive` on it and return True."""
         path = self._network.path(here.ip, there.ip)
         if path.holding and not path.cut:
             self._network.hold(path, arrive)
@@ -167,11 +163,11 @@ class _Greeting:
         if self._passes(self._there, self._near.machine):
             self._near.reactor.soon(self._made)
         elif not self._later(self._accepted):
-            # No SYN-ACK has reached the client, so the far end gives up the connection.
+            # The SYN-ACK retries are exhausted, so the server drops the connection.
             self._near.far.lost(ConnectionLost())
 
     def _later(self, act: Callable[[], None]) -> bool:
-        """Call `act` after the next wait. Return False if all attempts are used up."""
+        """Schedule `act` as a retransmission. Return False if the retries are exhausted."""
         seconds = next(self._again, None)
         if seconds is not None:
             self._network.later(seconds, act)
@@ -214,19 +210,18 @@ class StreamPort:
 
     @property
     def is_full(self) -> bool:
-        """Return True if too many connections wait for the process. The kernel then accepts no
-        more."""
+        """True if the accept queue is full."""
         return self._waiting >= self._backlog
 
     def welcome(self, end: TcpEndpoint) -> None:
-        """Accept a connection in the kernel. The process gets it in its next turn."""
+        """Add a connection to the accept queue, and wake the process."""
         self._waiting += 1
         end.accepted = end.is_server = True
         self._machine.ends[end] = None
         self.reactor.soon(self._accept, end)
 
     def _accept(self, end: TcpEndpoint) -> None:
-        """Give a connection to the process, or reset it if the process does not want it."""
+        """Hand a queued connection to the protocol factory, or reset it if rejected."""
         self._waiting -= 1
         protocol = None
         if self._machine.tcp.get(self._port) is self:

@@ -43,7 +43,7 @@ def stream_text(data: bytes) -> str:
 
 
 def _operations(body: bytes) -> str:
-    # Without a trace, the network also serves a kernel that has loaded no feature.
+    # Imported lazily, so that kernel-only tests can use the network without loading features.
     from dynamo.node.messages import PEER_MESSAGES
 
     try:

@@ -1,8 +1,7 @@
-"""The simulated network: machines, and the links between them.
+"""The simulated network of machines and one-way links.
 
-Network faults act on links. They lose datagrams, delay streams, or cut one direction or both. A
-stream never loses or reorders bytes. Bytes that cannot pass are sent again later, as TCP does.
-After `GIVE_UP_S` the sender learns that the connection is lost.
+Faults act on links. Datagrams may be lost; TCP data is only delayed, until the connection times out
+after `GIVE_UP_S`.
 """
 
 from __future__ import annotations
@@ -17,21 +16,19 @@ from dynamo.sim.world.schedule import Call, Schedule
 from dynamo.sim.world.trace import Trace
 
 GIVE_UP_S = 924.6
-"""Seconds until the sender of a blocked stream learns that the connection is lost. Linux tries at
-least this long with its default of 15 for `tcp_retries2` (ip-sysctl.rst)."""
+"""TCP retransmission timeout, as with Linux's default `tcp_retries2` of 15 (ip-sysctl.rst)."""
 
 RETRANSMIT_S = 0.4
-"""Longest time in seconds until waiting stream data arrives after a link has opened again."""
+"""Maximum delay until blocked TCP data is retransmitted over a restored link."""
 
 PACKET_S = 0.00001
-"""Seconds between the arrivals of two packets that were held back."""
+"""Spacing between buffered packets when a link releases them."""
 
 HELD_MAX = 1000
-"""Number of packets that a link can hold back (Linux's `txqueuelen`). Data of open streams does
-not count."""
+"""Packets that a link can buffer (Linux's `txqueuelen`), excluding established TCP streams."""
 
 READS_FIRST = 0.75
-"""Share of the resumed processes that read their sockets before their timers fire."""
+"""Probability that a resumed process services its sockets before its timers."""
 
 EPHEMERAL = 32768
 """The first port for outgoing connections. Linux uses 32768 to 60999 by default."""
@@ -42,37 +39,37 @@ class Link:
     """A link in one direction, from one machine to another."""
 
     latency: float
-    """The shortest time that a packet takes, in seconds."""
+    """Minimum one-way delay in seconds."""
 
     jitter: float
-    """The longest random delay that is added to the latency, in seconds."""
+    """Maximum additional random delay in seconds."""
 
     bandwidth: float
-    """Bytes per second for streams."""
+    """TCP throughput in bytes per second."""
 
     loss: float = 0.0
-    """Share of the datagrams that are lost."""
+    """Probability that a datagram is lost."""
 
     twice: float = 0.0
-    """Share of the datagrams that arrive twice."""
+    """Probability that a datagram is duplicated."""
 
     cut: bool = False
-    """True while nothing passes."""
+    """True while all traffic is dropped."""
 
     stalled: bool = False
-    """True while no data of streams passes."""
+    """True while TCP traffic is blocked."""
 
     firewall: Literal["", "drop", "refuse"] = ""
-    """The fate of the connections that this end opens. Those of the other end still work."""
+    """Firewall action for connections initiated in this direction only."""
 
     holding: bool = False
-    """True while the link holds packets back, to deliver them later."""
+    """True while the link buffers packets for later delivery."""
 
     held: list[Callable[[], None]] = attrs.field(factory=list)
-    """The functions that deliver the packets held back, in order."""
+    """Delivery callbacks of the buffered packets, in order."""
 
     waiting: dict[Any, None] = attrs.field(factory=dict)
-    """Streams (`tcp_pipe.Pipe`) with data that could not pass, in order."""
+    """TCP streams (`tcp_pipe.Pipe`) blocked on this link, in order."""
 
 
 class Machine:
@@ -88,19 +85,18 @@ class Machine:
         """True while the process is paused, for instance by SIGSTOP or by a hypervisor. The kernel
         still accepts connections, and keeps incoming data until its buffers are full."""
         self.burden = 0.0
-        """Seconds of work that each event costs the process. This makes a machine slow."""
+        """Simulated CPU time per event, in seconds, to model a slow machine."""
         self.udp: dict[int, Any] = {}
-        """Each open `DatagramPort` by its number."""
+        """`DatagramPort`s by port number."""
         self.tcp: dict[int, Any] = {}
-        """Each listening `StreamPort` by its number."""
+        """Listening `StreamPort`s by port number."""
         self.ends: dict[Any, None] = {}
-        """This machine's `TcpEndpoint` of each of its connections."""
+        """The local `TcpEndpoint` of each open connection."""
         self._busy_until = 0.0
         self._held: list[Call] = []
         self._ephemeral = EPHEMERAL
 
     def ephemeral_port(self) -> int:
-        """Return a port number for an outgoing connection."""
         self._ephemeral += 1
         if self._ephemeral > 60999:
             self._ephemeral = EPHEMERAL
@@ -111,14 +107,13 @@ class Machine:
         self.paused = True
 
     def resume(self) -> None:
-        """Let the process go on. It now handles all calls that fell due while it was paused.
+        """Resume the process, and run the calls that became due during the pause.
 
-        A process mostly sleeps while it waits for its sockets. Then it first reads what they have,
-        in the order of arrival, and its timers fire after that. Otherwise the timers fire first.
+        A real process is usually paused while polling, so socket events usually run before timers.
         """
         self.paused = False
         now = self.network.schedule.now
-        # While the process was paused, a call may have been cancelled, moved or held twice.
+        # During the pause, a call may have been cancelled, rescheduled or queued twice.
         held = [c for c in dict.fromkeys(self._held) if c.due and c.getTime() <= now]
         self._held.clear()
         timers_first = self.network.rng.random() >= READS_FIRST
@@ -126,7 +121,7 @@ class Machine:
             call.move(now)
 
     def end_process(self) -> None:
-        """Remove everything that belonged to the process, because it has ended."""
+        """Release the ports and pending calls of a terminated process."""
         self.udp.clear()
         self.tcp.clear()
         self._held.clear()
@@ -134,15 +129,14 @@ class Machine:
         self.burden = self._busy_until = 0.0
 
     def holds(self, call: Call) -> bool:
-        """Return True if the process is paused. The call then runs after `resume`."""
+        """If the process is paused, defer `call` until `resume` and return True."""
         if self.paused:
             call.due = True
             self._held.append(call)
         return self.paused
 
     def admits(self, call: Call) -> bool:
-        """Return True if the call may run now. If the process is paused or busy, the call runs
-        later."""
+        """Return True if `call` may run now. Otherwise defer it until the process is available."""
         schedule = self.network.schedule
         if self.holds(call):
             return False
@@ -156,13 +150,13 @@ class Machine:
 
 
 class SocketOwner(Protocol):
-    """The process on a machine, as far as its sockets know it."""
+    """The interface that simulated sockets require of their process."""
 
     machine: Machine
     dead: bool
 
     def soon(self, act: Callable[..., Any], *arguments: Any) -> None:
-        """Run `act` in the next turn of the process, because something happened at a socket."""
+        """Schedule `act` as a socket event in the next reactor iteration."""
 
 
 class Network:
@@ -179,7 +173,6 @@ class Network:
         self._paths: dict[tuple[str, str], Link] = {}
 
     def machine(self, name: str, ip: str) -> Machine:
-        """Add a machine."""
         made = self.machines[ip] = Machine(self, name, ip)
         self.names[name] = ip
         return made
@@ -205,7 +198,7 @@ class Network:
         return self.paths(here, there) + self.paths(there, here)
 
     def open(self, path: Link) -> None:
-        """Remove all blocks from a link, and deliver what waited."""
+        """Unblock a link, and deliver its pending data."""
         path.cut = path.holding = path.stalled = False
         self.let_go(path)
         waiting, path.waiting = path.waiting, {}
@@ -213,33 +206,32 @@ class Network:
             pipe.go_on(self.rng.uniform(0.0, RETRANSMIT_S))
 
     def hold(self, path: Link, arrive: Callable[[], None]) -> None:
-        """Hold back a packet on its link. If the link holds too many already, the packet is
-        lost."""
+        """Buffer a packet on a link, or drop it if the buffer is full."""
         if len(path.held) < HELD_MAX:
             path.held.append(arrive)
 
     def let_go(self, path: Link) -> None:
-        """Deliver the packets that a link has held back, in their order."""
+        """Deliver a link's buffered packets in order."""
         held, path.held = path.held, []
         at = self.delay(path) if held else 0.0
         for number, arrive in enumerate(held):
             self.later(at + number * PACKET_S, arrive)
 
     def power_on(self, machine: Machine) -> None:
-        """Give a machine power. If a link to it is not blocked, waiting stream data arrives."""
+        """Power a machine on, and deliver pending TCP data over its unblocked links."""
         machine.up = True
         for (_, there), path in self._paths.items():
             if there == machine.ip and not path.cut and not path.stalled:
                 self.open(path)
 
     def delay(self, path: Link) -> float:
-        """Draw the time that one packet takes, in seconds."""
+        """Return a random one-way packet delay, in seconds."""
         return path.latency + path.jitter * self.rng.random()
 
     def between(self, here: Machine, there: Machine) -> list[Any]:
-        """Return the ends at `here` of all connections between two machines."""
+        """Return the local endpoints of all connections between `here` and `there`."""
         return [end for end in here.ends if end.far_machine is there]
 
     def later(self, seconds: float, act: Callable[..., Any], *arguments: Any) -> Call:
-        """Schedule a call of the network, which runs whatever happens to the machines."""
+        """Schedule a network event, which is unaffected by paused or dead machines."""
         return self.schedule.call(seconds, None, act, arguments)

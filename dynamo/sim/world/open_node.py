@@ -1,4 +1,4 @@
-"""A real node whose parts have short names, for the simulator's checks and for tests."""
+"""A production node with its internals exposed, for the oracle and for tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dynamo.node import Node
 
 
 class OpenNode(Node):
-    """A `Node` with short names for its parts, which exist once it is built."""
+    """A `Node` with shortcut attributes for its components, available after `build`."""
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         super().build(make_cluster)

@@ -1,8 +1,7 @@
-"""The plan of a run, with all operations of the clients and all faults.
+"""A run's plan: the schedule of client operations and faults.
 
-The plan is drawn before the run and does not depend on what happens in it. So a plan that fails
-can be made smaller (`dynamo.sim.shrink`) and run again. The network, the disks and the nodes draw
-their random numbers during the run.
+It is generated in advance, so a failing plan can be minimized (`dynamo.sim.shrink`) and replayed.
+The network, disks and nodes make their random choices during the run.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from typing import Any
 import attrs
 
 LASTING_S = 100.0
-"""Seconds of a fault that lasts until everything is repaired at the end of the run."""
+"""The duration that marks a fault as lasting until the end of the run."""
 
 
 @attrs.frozen(kw_only=True)
 class Operation:
-    """An operation of a client."""
+    """A planned client operation."""
 
     number: int
     """A number that is unique in the plan."""
@@ -31,7 +30,7 @@ class Operation:
     client: int
 
     kind: str
-    """A word from `dynamo.sim.clients.workload.KINDS`."""
+    """One of `dynamo.sim.clients.workload.KINDS`."""
 
     entry: str
     """The node that receives the request."""
@@ -40,7 +39,7 @@ class Operation:
     key: str = ""
 
     seen: bool = False
-    """True if a write carries the context that its client last read of the key."""
+    """True if the write carries the causal context of the client's last read of the key."""
 
     size: int = 0
     """Size of the body in bytes."""
@@ -49,24 +48,23 @@ class Operation:
     """Options for the query string, such as n, r, w, quorum and timeout."""
 
     patience: float = 0.0
-    """Seconds after which the client gives up and closes the connection. 0 stands for the usual
-    time."""
+    """Client timeout in seconds; 0 for the default."""
 
     after: int = 0
-    """Number of an operation of the same client that has to end first, or 0."""
+    """The number of an operation by the same client that must complete first, or 0."""
 
     again: str = ""
-    """The node that gets the same request if `entry` does not answer, or ""."""
+    """The node on which to retry if `entry` fails, or ""."""
 
     of: int = 0
-    """Number of the write that this operation sends again after it has ended, or 0."""
+    """The number of the completed write that this operation resends, or 0."""
 
     @property
     def file(self) -> tuple[str, str]:
         return (self.bucket, self.key)
 
     def count(self, option: str) -> int | None:
-        """Return the option "r" or "w", if there is one."""
+        """Return the option "r" or "w" as an integer, or None if unset."""
         return int(self.options[option]) if option in self.options else None
 
 
@@ -78,28 +76,28 @@ class PlannedFault:
     """Time when the fault begins, in seconds after the cluster is ready."""
 
     kind: str
-    """A word from `dynamo.sim.faults.faults.KINDS`."""
+    """One of `dynamo.sim.faults.faults.KINDS`."""
 
     targets: tuple[str, ...]
-    """The names of the machines concerned."""
+    """Names of the affected machines."""
 
     seconds: float = 0.0
-    """Length of the fault in seconds. 0 means that the fault happens in one moment."""
+    """Duration; 0 for an instantaneous fault."""
 
     amount: float = 0.0
-    """Strength of the fault. It is a share, a factor or a time, depending on the kind."""
+    """The fault's magnitude: a probability, factor or time, depending on `kind`."""
 
 
 def rounded_fault(
     at: float, kind: str, targets: Iterable[str], seconds: float, amount: float = 0.0
 ) -> PlannedFault:
-    """Return a fault with numbers that are short enough to read."""
+    """Create a fault with its numbers rounded for readability."""
     return PlannedFault(round(at, 3), kind, tuple(targets), round(seconds, 3), round(amount, 6))
 
 
 @attrs.frozen(kw_only=True)
 class PlannedReader:
-    """A reader of a bucket's feed."""
+    """A planned consumer of a bucket's change feed."""
 
     bucket: str
 
@@ -107,26 +105,26 @@ class PlannedReader:
     """Time when the reader begins, in seconds after the cluster is ready."""
 
     wants_all: bool
-    """True if it begins with all files, and not with now."""
+    """True to start with all existing files, rather than only new changes."""
 
     pause_s: float
-    """Longest time between two pages."""
+    """Maximum delay between page requests."""
 
     limit: int
-    """Changes on one page."""
+    """Page size."""
 
 
 @attrs.frozen
 class PlannedBucket:
-    """A bucket of a run with an operator."""
+    """A bucket in an `--operator` run."""
 
     name: str
     n: int
     code: str
-    """Its first erasure code, or ""."""
+    """The initial erasure coding scheme, or ""."""
 
     is_strict: bool
-    """True for a strict quorum and the latest version, False for a sloppy one and siblings."""
+    """True for a strict quorum with last-write-wins; False for a sloppy quorum with siblings."""
 
 
 @attrs.frozen(kw_only=True)
@@ -141,8 +139,7 @@ class Plan:
     clients: int
 
     seconds: float
-    """Length of the run in seconds. After it, everything is repaired and the oracle checks the
-    cluster."""
+    """Duration of the workload, after which faults are healed and the final checks run."""
 
     operations: tuple[Operation, ...]
     faults: tuple[PlannedFault, ...]
@@ -150,26 +147,26 @@ class Plan:
     readers: tuple[PlannedReader, ...] = ()
 
     founders: int = 0
-    """Number of nodes that found the cluster, if the ring changes during the run. Otherwise 0."""
+    """Initial number of nodes if the ring changes during the run, otherwise 0."""
 
     processes: dict[str, int] = attrs.field(factory=dict)
-    """The number of processes with which each host begins. Empty if all have one."""
+    """Initial process count by host. Empty if all hosts have one process."""
 
     room: int = 1
-    """The number of processes that a host may get during the run."""
+    """The process count to which a host may grow during the run."""
 
     disks: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
-    """For each host that begins with disks, the size of each process. The first may have 0."""
+    """Initial disk size of each process, for multi-disk hosts. The primary's may be 0."""
 
     chunk_bytes: int = 0
-    """The size of chunks, and of the smallest body that gets one. 0 stands for the usual sizes."""
+    """Overrides the chunk size and the inline body threshold, unless 0."""
 
     operator_buckets: tuple[PlannedBucket, ...] = ()
-    """If there are any, `dynamo.sim.operator` leads the run, and `faults` has its steps."""
+    """If not empty, `dynamo.sim.operator` executes the plan, with `faults` as its steps."""
 
 
 class Script:
-    """A part of a plan while it is drawn. Its operations are numbered from `first`."""
+    """A builder for part of a plan. Its operations are numbered from `first`."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int = 1) -> None:
         self.rng, self.names, self.clients, self._first = rng, names, clients, first

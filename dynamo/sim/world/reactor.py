@@ -1,9 +1,4 @@
-"""The reactor of one simulated process, with virtual time and the ports of a simulated machine.
-
-It offers what a node and the simulated clients use of a Twisted reactor: `IReactorTime`,
-`IReactorTCP`, `IReactorUDP`, `callFromThread` and a name resolver. It never touches the real
-machine. When the process ends, its pending calls no longer run.
-"""
+"""A simulated Twisted reactor: timers, TCP, UDP, `callFromThread` and name resolution."""
 
 from __future__ import annotations
 
@@ -34,11 +29,11 @@ from dynamo.sim.world.udp import DatagramPort
 log = make_logger()
 
 current: list[str] = [""]
-"""Its only element is the name of the machine whose process runs now, or "". Log lines show it."""
+"""Holds the name of the currently executing machine, or "", for attributing log lines."""
 
 
 def take_turn(machine: Machine, call: Call) -> None:
-    """Run a call as the process of `machine`. Like a reactor, log an exception and go on."""
+    """Run a call in the context of `machine`, logging exceptions as a real reactor does."""
     before, current[0] = current[0], machine.name
     try:
         call.act(*call.arguments, **call.keywords)
@@ -49,10 +44,7 @@ def take_turn(machine: Machine, call: Call) -> None:
 
 
 class Threads:
-    """The clock and timers for the threads of a machine's process.
-
-    The threads stand still while the process is paused.
-    """
+    """The scheduler for a process's simulated threads, which stop while the process is paused."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -73,7 +65,7 @@ class Threads:
 @implementer(IHostnameResolver)
 @attrs.frozen
 class MachineNames:
-    """The names of the machines in a simulated network."""
+    """Resolves the names of simulated machines."""
 
     network: Network
 
@@ -85,7 +77,6 @@ class MachineNames:
         addressTypes: Any = None,
         transportSemantics: str = "TCP",
     ) -> IHostResolution:
-        """Tell the receiver the IP address of a machine, or nothing if there is no such machine."""
         resolution = Resolution(hostName)
         resolutionReceiver.resolutionBegan(resolution)
         ip = self.network.names.get(hostName)
@@ -98,19 +89,19 @@ class MachineNames:
 @implementer(IHostResolution)
 @attrs.frozen
 class Resolution:
-    """The search for the address of one name. It ends at once."""
+    """A name lookup that completes synchronously."""
 
     name: str
 
     def cancel(self) -> None:
-        """Do nothing, because the search has ended."""
+        """Do nothing: the lookup has already completed."""
 
 
 @implementer(
     IReactorTime, IReactorTCP, IReactorUDP, IReactorFromThreads, IReactorPluggableNameResolver
 )
 class Reactor:
-    """The reactor of one process on `machine`, from the start of the process to its end."""
+    """The reactor for one lifetime of a simulated process."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -118,8 +109,7 @@ class Reactor:
         self._schedule = machine.network.schedule
 
     def end(self) -> None:
-        """End the process, so that none of its calls run any more. `World` closes its
-        connections."""
+        """Stop running this process's calls. `World` closes its connections."""
         self.dead = True
 
     # Time and calls.
@@ -132,7 +122,7 @@ class Reactor:
         return self._schedule.call(delay, self, callable, a, kw)
 
     def soon(self, act: Callable[..., Any], *arguments: Any) -> None:
-        """Run `act` in the next turn of the process, because something happened at a socket."""
+        """Schedule `act` as a socket event in the next reactor iteration."""
         self._schedule.call(0.0, self, act, arguments).timed = False
 
     def getDelayedCalls(self) -> list[Call]:
@@ -144,7 +134,7 @@ class Reactor:
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused or busy, the call waits."""
         if self.dead:
-            # It never runs. So it can be cancelled when the process's coroutines are collected.
+            # Leave the call active, so that finalizers of the dead process can still cancel it.
             call.due = True
         elif self.machine.admits(call):
             take_turn(self.machine, call)

@@ -1,9 +1,7 @@
-"""Virtual time: a queue of calls, each of which runs when it is due.
+"""The discrete-event scheduler that provides virtual time, and skewable wall clocks.
 
-Time stands still during a call and then jumps to the next one. Calls that are due at the same time
-run in the order in which they were scheduled. So a run depends on nothing but its calls.
-
-`WallClock` is the wall clock of a machine, which may be wrong.
+Time is constant during a call, then jumps to the next one. Ties run in scheduling order, which
+makes runs deterministic.
 """
 
 from __future__ import annotations
@@ -20,14 +18,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 START_S = 1000.0
-"""Virtual time at the start of every simulation. It is not 0, so that code cannot take it for an
-unset value."""
+"""Initial virtual time. Nonzero, so that it cannot be mistaken for an unset value."""
 
 DEBRIS_MIN = 10_000
-"""The queue is cleaned up only if it has more void entries than this."""
+"""Minimum number of cancelled entries before the heap is compacted."""
 
 WAIT_MAX_S = 3600.0
-"""Longest time that `Schedule.wait` takes. Clients give up by themselves long before."""
+"""Timeout of `Schedule.wait`; far above any client timeout."""
 
 T = TypeVar("T")
 
@@ -63,10 +60,9 @@ class Call:
         self.due = True
         """True if the call still has to run."""
         self.timed = True
-        """False if something happened at a socket, True if a timer causes the call."""
+        """True for a timer, False for a socket event."""
         self.owner = owner
-        """The process that runs the call with its method `perform`. None if the simulator itself
-        runs it."""
+        """The process whose `perform` method runs the call; None for the simulator's own calls."""
         self.act = act
         self.arguments = arguments
         self.keywords = keywords
@@ -92,7 +88,7 @@ class Call:
         self.move(self._time + secondsLater)
 
     def move(self, time: float) -> None:
-        """Let the call run at another time."""
+        """Reschedule the call to an absolute time."""
         self._time = time
         self._schedule.put(self)
 
@@ -138,12 +134,11 @@ class Schedule:
         return made
 
     def put(self, call: Call) -> None:
-        """Put a call into the queue at its time. An earlier entry of the same call becomes void."""
+        """Enqueue a rescheduled call. Its old heap entry becomes stale."""
         heappush(self._heap, (call.getTime(), next(self._numbers), call))
 
     def forget(self, call: Call) -> None:
-        """Free what a cancelled call refers to. Remove all void entries if they are most of the
-        queue."""
+        """Release a cancelled call's references, and compact the heap if it is mostly stale."""
         call.act = call.arguments = call.keywords = None  # type: ignore[assignment]
         self._debris += 1
         if self._debris > DEBRIS_MIN and self._debris * 2 > len(self._heap):
@@ -189,12 +184,12 @@ class Schedule:
         return result
 
     def spawn(self, work: Deferred[Any] | Coroutine[Any, Any, Any]) -> None:
-        """Let `work` go on by itself. Its error is one of the simulator, so it ends the run."""
+        """Run `work` in the background. An error in it is a simulator bug, and aborts the run."""
         ensureDeferred(work).addErrback(lambda f: self.callLater(0.0, f.raiseException))
 
     def _step(self) -> None:
         time, _, call = heappop(self._heap)
-        # The entry is void if the call was cancelled or moved.
+        # Skip stale entries of cancelled or rescheduled calls.
         if not call.due or call._time != time:
             return
         if time > self.now:
@@ -208,14 +203,11 @@ class Schedule:
 
 
 EPOCH_S = 1_800_000_000.0
-"""Time that a correct clock shows at the start of the simulation, in seconds since 1970."""
+"""The correct Unix time at the start of the simulation."""
 
 
 class WallClock:
-    """A wall clock. Call it to get the seconds since 1970.
-
-    `offset` is its error at the start in seconds. `drift` is the error that it gains per second.
-    """
+    """A callable that returns Unix time, with an initial `offset` and a `drift` per second."""
 
     def __init__(self, schedule: Schedule, offset: float = 0.0, drift: float = 0.0) -> None:
         self._schedule = schedule
@@ -228,17 +220,16 @@ class WallClock:
         return self._set_to + (self._schedule.now - self._set_at) * (1.0 + self._drift)
 
     def jump(self, seconds: float) -> None:
-        """Set the clock forward by so many seconds, or back if the number is negative."""
+        """Step the clock by `seconds`, which may be negative."""
         self._set_to, self._set_at = self() + seconds, self._schedule.now
 
     def drift(self, rate: float) -> None:
-        """Let the clock run too fast or too slow from now on. `rate` is the error gained per
-        second."""
+        """Set the drift rate, in seconds per second."""
         self.jump(0.0)
         self._drift = rate
 
     def set_right(self) -> None:
-        """Undo all jumps and drifts. The error that the clock had at the start remains."""
+        """Undo all jumps and drift, keeping only the initial offset."""
         self._set_at = self._schedule.now
         self._set_to = EPOCH_S + self._offset + self._set_at - START_S
         self._drift = 0.0

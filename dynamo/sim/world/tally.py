@@ -9,28 +9,23 @@ import attrs
 
 @attrs.frozen
 class Violation:
-    """A case in which an invariant did not hold."""
-
     invariant: str
 
     at: float
     """Virtual seconds since the start of the run."""
 
     text: str
-    """A description of what was wrong."""
 
 
 @attrs.define
 class Tally:
-    """The tests and the violations of each invariant."""
-
     exercised: Counter[str] = attrs.field(factory=Counter)
-    """Number of tests by invariant, passed or not."""
+    """Number of checks per invariant, whether passed or failed."""
 
     violations: list[Violation] = attrs.field(factory=list)
 
     def held(self, invariant: str, times: int = 1) -> None:
-        """Count tests that an invariant passed."""
+        """Count passed checks of an invariant."""
         self.exercised[invariant] += times
 
     def broken(self, invariant: str, at: float, text: str) -> None:

@@ -1,10 +1,9 @@
-"""The ends of simulated TCP connections, as the transports of Twisted protocols.
+"""Simulated TCP endpoints, which act as Twisted transports.
 
-- If an end no longer exists, its machine answers each segment with a reset. A machine without
-  power does not answer, so the other end stays half open.
-- While a process is paused, its kernel accepts connections and keeps their data. When the process
-  goes on, it first reads all the data. Only then does it learn that the far end has closed or
-  reset the connection. Linux does the same.
+- A segment for an unknown connection gets a reset. A powered-off machine sends nothing, which
+  leaves the peer half-open.
+- A paused process's OS still accepts connections and buffers data. As on Linux, the resumed process
+  reads all data before it sees a FIN or reset.
 - Close, half-close, abort and producers behave as in `twisted.internet.tcp`.
 """
 
@@ -28,21 +27,21 @@ from dynamo.sim.world.network import Machine, SocketOwner
 from dynamo.sim.world.tcp_pipe import FIN, RESET, WINDOW_BYTES, Pipe
 
 READ_BYTES = 64 * 1024
-"""Most bytes that a protocol receives at once, as in Twisted's reactors."""
+"""Maximum bytes per `dataReceived` call, as in Twisted."""
 
 
 @implementer(ITCPTransport, IConsumer, IPushProducer)
 class TcpEndpoint:
-    """An end of a TCP connection, which is the transport of its protocol."""
+    """One end of a simulated TCP connection."""
 
     # The HTTP client and server set these attributes on Twisted's transports. They have no effect
     # here.
     SEND_LIMIT = bufferSize = 64 * 1024
 
     far: TcpEndpoint
-    """The other end of the connection. Like `out`, it exists from `join` on."""
+    """The remote endpoint. Set by `join`, as is `out`."""
     out: Pipe
-    """The direction from this end to the other one."""
+    """The outgoing byte stream."""
 
     def __init__(self, reactor: SocketOwner, here: IPv4Address, there: IPv4Address) -> None:
         self.reactor = reactor
@@ -54,16 +53,15 @@ class TcpEndpoint:
         self.connector: Any = None
         self.connected = False
         self.is_server = False
-        """True if the other end has opened this connection."""
         self.accepted = False
-        """True if the kernel has accepted this connection, but the process has not yet."""
+        """True while the connection is in the accept queue."""
         self._was_reset = False
-        """True if the `FIN` in the inbox stands for a reset by the far end."""
+        """True if the queued `FIN` actually represents a reset."""
         self._was_ended = False
         """True once the protocol has read the `FIN`."""
         self.disconnecting = False
         self.unread = 0
-        """Bytes that have arrived here and that the protocol has not received yet."""
+        """Bytes in the receive buffer."""
         self._inbox: list[Any] = []
         self._reading = True
         self._closing_soon = False
@@ -72,15 +70,13 @@ class TcpEndpoint:
         self._producer: Any = None
         self._streaming = False
 
-    # Begin and end of the connection.
+    # Connection lifecycle.
 
     def join(self, far: TcpEndpoint) -> None:
-        """Connect this end with the other one."""
         self.far = far
         self.out = Pipe(self.network, self, far)
 
     def open(self, protocol: Any) -> None:
-        """Give the connection to its protocol."""
         self.connected, self.accepted = True, False
         self.protocol = protocol
         self.machine.ends[self] = None
@@ -89,8 +85,7 @@ class TcpEndpoint:
             self.reactor.soon(self._read)
 
     def vanish(self) -> None:
-        """Remove this end without telling its protocol, because the process or its machine is
-        dead."""
+        """Discard the endpoint of a dead process without notifying its protocol."""
         self.connected = self.accepted = False
         self._forget()
 
@@ -102,7 +97,7 @@ class TcpEndpoint:
         self.far.out.widen()
 
     def lost(self, error: Exception) -> None:
-        """End the connection with an error. The protocol learns of it in its next turn."""
+        """Fail the connection, notifying the protocol in the next reactor iteration."""
         if self.accepted:
             self._was_reset = True
             self._inbox.append(FIN)
@@ -137,11 +132,10 @@ class TcpEndpoint:
     # Receiving.
 
     def room(self) -> int:
-        """Return how many more bytes the kernel accepts. A process that reads always leaves enough
-        room."""
+        """Return the receive window in bytes; effectively unlimited while the process is
+        reading."""
         if self.accepted or (self.connected and (self.machine.paused or not self._reading)):
             return WINDOW_BYTES - self.unread
-        # This is more than any sender has on the way.
         return WINDOW_BYTES * WINDOW_BYTES
 
     def arrived(self, data: bytes) -> None:
@@ -162,7 +156,7 @@ class TcpEndpoint:
 
     def _take(self, what: Any) -> None:
         if not self.connected and (not self.accepted or self.reactor.dead):
-            # This end no longer exists. The end of a stream needs no answer.
+            # The connection no longer exists. A FIN needs no reset.
             if what is not FIN:
                 self._refuse()
             return
@@ -174,7 +168,7 @@ class TcpEndpoint:
             self.reactor.soon(self._read)
 
     def _refuse(self) -> None:
-        """Answer a segment for a connection that no longer exists on this machine."""
+        """Send a reset for a connection that no longer exists on this machine."""
         if self.machine.up:
             self.out.drop()
             self.out.send(RESET)
@@ -184,8 +178,8 @@ class TcpEndpoint:
         while self._inbox and self._reading and self.connected:
             what = self._inbox[0]
             if given and what is FIN:
-                # A real reactor sees the end of the stream only when it looks at the socket again.
-                # Before that it runs the calls that the bytes have caused.
+                # A real reactor sees EOF only in its next poll, after the calls that the data
+                # triggered.
                 self.reactor.soon(self._read)
                 return
             if what is FIN:
@@ -193,7 +187,7 @@ class TcpEndpoint:
                 self._far_closed()
                 continue
             if len(what) > READ_BYTES:
-                # A view spares a copy of the rest each time.
+                # A memoryview avoids repeatedly copying the remainder.
                 view = memoryview(what)
                 self._inbox[0], what = view[READ_BYTES:], view[:READ_BYTES]
             else:
@@ -214,7 +208,7 @@ class TcpEndpoint:
             self._lose(ConnectionDone())
 
     def _make_room(self) -> None:
-        """Let the far end go on if it waited until this end had read."""
+        """Send a window update to a blocked sender."""
         far = self.far
         far.out.widen()
         if far._told_full and self.unread < WINDOW_BYTES // 2:
@@ -234,15 +228,11 @@ class TcpEndpoint:
         self.loseConnection()
 
     def getHandle(self) -> TcpEndpoint:
-        """Return the socket, for callers that need more than a transport. This class plays that
-        role too."""
+        """Return this endpoint, which also emulates the socket."""
         return self
 
     def recv(self, size: int, flags: int) -> bytes:
-        """Return the next bytes without removing them, as a socket does with `MSG_PEEK`.
-
-        At the end of the stream the result is b"".
-        """
+        """Emulate `recv` with `MSG_PEEK`. Return b"" at EOF."""
         if not self._inbox:
             if self.connected and self._was_ended:
                 return b""
@@ -250,7 +240,7 @@ class TcpEndpoint:
         return b"" if self._inbox[0] is FIN else bytes(self._inbox[0][:size])
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
-        """Do nothing, because this TCP acknowledges all bytes at once."""
+        """Ignore socket options: the simulated TCP has no delayed ACKs."""
 
     # Sending.
 
@@ -273,7 +263,7 @@ class TcpEndpoint:
         return flying + self.far.unread
 
     def has_room(self) -> None:
-        """Let the producer go on, because the far end has read enough."""
+        """Resume the producer after a window update."""
         if self._told_full and self.connected:
             self.reactor.soon(self._resume_producer)
 
@@ -349,8 +339,7 @@ class TcpEndpoint:
         return self._there
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Do nothing, because the simulated network never delays small segments (no Nagle's
-        algorithm)."""
+        """Do nothing: Nagle's algorithm is not simulated."""
 
     def getTcpNoDelay(self) -> bool:
         return True

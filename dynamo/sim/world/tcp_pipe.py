@@ -1,8 +1,7 @@
-"""A simulated TCP connection in one direction, which delivers all bytes in order.
+"""One direction of a simulated TCP connection.
 
-The bytes that an end writes in one turn form one segment. A segment may arrive in two pieces. If
-the link is blocked, the segments wait, and after `GIVE_UP_S` the sender learns that the connection
-is lost. If the buffer of the far end is full, they wait for as long as necessary.
+Writes within one event form a segment, which may be split in transit. On a blocked link, segments
+wait until `GIVE_UP_S`; on a full receive buffer, they wait indefinitely.
 """
 
 from __future__ import annotations
@@ -14,25 +13,23 @@ from twisted.internet.error import ConnectionLost
 from dynamo.sim.world.network import GIVE_UP_S, Machine, Network
 
 WINDOW_BYTES = 256 * 1024
-"""Size of a receive buffer. A sender is asked to pause if more bytes than this are on the way or
-unread."""
+"""Receive buffer size. A sender is paused when more than this is in flight or unread."""
 
 SPLIT = 0.01
-"""Share of the segments that arrive in two pieces."""
+"""Probability that a segment is split in two."""
 
 FIN, RESET = object(), object()
-"""Marks at the end of a stream. `FIN` means that its writer has closed it. `RESET` means that the
-connection was aborted or does not exist."""
+"""End-of-stream sentinels, for an orderly close and for a reset."""
 
 
 class Side(Protocol):
-    """An end of a connection, as the network sees it."""
+    """The interface that `Pipe` requires of a TCP endpoint."""
 
     machine: Machine
     is_server: bool
 
     def room(self) -> int:
-        """Return how many more bytes the kernel of this end accepts."""
+        """Return the receive window in bytes."""
 
     def arrived(self, data: bytes) -> None:
         """Receive a segment."""
@@ -45,7 +42,7 @@ class Side(Protocol):
 
 
 class Pipe:
-    """A connection in one direction, from `source` to `sink`."""
+    """An ordered byte stream from `source` to `sink`."""
 
     def __init__(self, network: Network, source: Side, sink: Side) -> None:
         self.network = network
@@ -56,21 +53,20 @@ class Pipe:
         """Pairs of an arrival time and a segment, in order. A segment is a list of byte strings,
         or `FIN` or `RESET`."""
         self._free_at = 0.0
-        """Time when the link has sent all bytes that were written so far."""
+        """When the link will have finished transmitting all bytes written so far."""
         self._last_at = 0.0
         """Arrival time of the last segment. Later segments must not arrive before it."""
         self._turn = -1
-        """The turn (`Schedule.turn`) in which the last segment was written. -1 if that segment is
-        complete."""
+        """The event (`Schedule.turn`) that may still append to the last segment, or -1."""
         self._flying = False
-        """True while the first segment of the queue is on its way."""
+        """True while the first queued segment is in flight."""
         self._blocked_since = -1.0
-        """Time when a segment first could not pass the link. -1 if the link is not blocked."""
+        """When the link first blocked a segment; -1 if not blocked."""
         self._shut = False
         """True while the receive buffer of the far end is full."""
 
     def write(self, data: bytes) -> None:
-        """Send bytes. All bytes of one turn form one segment."""
+        """Send bytes, coalescing all writes of the current event into one segment."""
         schedule = self.network.schedule
         now = schedule.now
         self._free_at = max(self._free_at, now) + len(data) / self.path.bandwidth
@@ -116,7 +112,7 @@ class Pipe:
                 return
             self.queue.pop(0)
             if len(data) > room:
-                # The kernel takes what fits. The rest stays first in the queue.
+                # Deliver what fits into the window, and requeue the rest.
                 self.queue.insert(0, (network.schedule.now, [data[room:]]))
                 data = data[:room]
             self._deliver(data)
@@ -141,14 +137,14 @@ class Pipe:
             self.network.later(GIVE_UP_S, self._give_up, self._blocked_since)
 
     def go_on(self, seconds: float) -> None:
-        """Send the waiting segments again after some seconds, because the link is open."""
+        """Retransmit blocked segments after `seconds`, now that the link is restored."""
         self._blocked_since = -1.0
         if self.queue and not self._flying:
             self._flying = True
             self.network.later(seconds, self._arrive)
 
     def widen(self) -> None:
-        """Send the waiting segments, because the far end's buffer has room again."""
+        """Resume sending after the receive window has reopened."""
         if self._shut:
             self._shut = False
             if self.queue and not self._flying and self._blocked_since < 0:
@@ -167,11 +163,9 @@ class Pipe:
         self._shut = False
 
     def abandon(self) -> None:
-        """Drop the data that the network does not have yet, because its writer has died or
-        aborted.
+        """Discard unsent data after the sender has died or aborted.
 
-        The rest still arrives, however late. The network has at most one window of bytes. It has
-        nothing if the link is cut or the far end accepts no packets.
+        Up to one window is already in flight and still arrives, unless the receiver is unreachable.
         """
         room = min(self.sink.room(), WINDOW_BYTES)
         if self.path.cut or not self.sink.machine.up or room <= 0:

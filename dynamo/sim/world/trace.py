@@ -25,10 +25,8 @@ class Trace:
         self._hash = hashlib.sha256()
 
     def add(self, who: str, what: str) -> None:
-        """Record an event. `who` names a machine, or a part of the simulator.
-
-        If the text takes work to make, the caller checks `on` first.
-        """
+        """Record an event by the machine or component `who`. Check `on` before costly
+        formatting."""
         if not self.on:
             return
         past = self._seconds() - self._began

@@ -1,7 +1,4 @@
-"""The UDP ports of simulated machines.
-
-Datagrams may be delayed, lost, doubled or reordered, depending on the link.
-"""
+"""Simulated UDP ports. Links may delay, drop, duplicate or reorder datagrams."""
 
 from __future__ import annotations
 
@@ -20,11 +17,9 @@ PAYLOAD_MAX = 65507
 """The longest payload of a UDP datagram over IPv4."""
 
 BUFFER_BYTES = 212_992
-"""Size of the kernel's buffer for datagrams that the process has not read. This is Linux's default
-`rmem_default`."""
+"""Socket receive buffer size (Linux's `rmem_default`)."""
 PACKET_BYTES = 768
-"""Least number of bytes that the kernel counts for a datagram besides its payload
-(`SKB_TRUESIZE`)."""
+"""Minimum buffer overhead per datagram (`SKB_TRUESIZE`)."""
 
 
 @implementer(IListeningPort, IUDPTransport)
@@ -82,10 +77,7 @@ class DatagramPort:
             port.receive(packet, (self._machine.ip, self._port))
 
     def receive(self, packet: bytes, sender: tuple[str, int]) -> None:
-        """Put a datagram into the buffer, from which the process reads it in its next turn.
-
-        If the buffer is full, the datagram is lost.
-        """
+        """Queue a datagram for the process, or drop it if the receive buffer is full."""
         size = len(packet) + PACKET_BYTES
         if self._kept + size > BUFFER_BYTES:
             return

@@ -5,15 +5,13 @@
         world.start(name)
     world.run_for(10.0)
 
-A node can end in three ways:
+A node can terminate in three ways:
 
-- `stop` asks the node to stop, as SIGTERM does.
-- `kill` ends the process, as `kill -9` does. The machine stays up. It refuses connections, and its
-  disk keeps everything that was written, synced or not.
-- `cut_power` ends the machine. It no longer answers, and writes that were not synced may be lost.
+- `stop`: gracefully, as with SIGTERM.
+- `kill`: as with SIGKILL. The machine refuses connections, and unsynced writes survive.
+- `cut_power`: the machine becomes unresponsive, and unsynced writes may be lost.
 
-Each process of a host has a machine and a disk of its own here, so that it can fail alone. A fault
-of the whole host is one of all its `processes_of`.
+Each process of a host is modelled as a separate machine and disk, so that it can fail alone.
 """
 
 from __future__ import annotations
@@ -45,43 +43,35 @@ from dynamo.sim.world.trace import Trace
 API_PORT, S3_PORT, CLUSTER_PORT = 8001, 9001, 7001
 
 READ_ODDS = 0.3
-"""Share of the machines whose nodes have to read from the disk."""
+"""Fraction of machines whose store does not fit into the page cache."""
 
 
 @attrs.define(eq=False)
 class Host:
-    """A machine for one node, whether the node runs or not."""
+    """The machine, disk, clock and configuration of one node. They persist across restarts."""
 
     name: str
     machine: Machine
 
     drive: SimulatedDrive
-    """The disk. It keeps its data when the node ends."""
 
     wall: WallClock
-    """The machine's wall clock, which may be wrong."""
 
     config: Config
-    """The configuration that the node reads when it starts."""
 
     node: OpenNode | None = None
     reactor: Reactor | None = None
-    """Both are None while no node runs."""
+    """`node` and `reactor` are None while the node is down."""
 
     starts: int = 0
-    """Number of starts so far."""
 
 
 class World:
-    """A simulated cluster. One seed determines everything in it that happens by chance.
+    """A simulated cluster, fully determined by `seed`.
 
-    The first `founders` machines found the cluster, and its ring may change later. If `founders`
-    is 0, all machines found it, and the ring stays the same. `settings` are added to the
-    configuration of each node, by section. For `listen` they only have the port of each API.
-    `write` receives the lines of the trace. They are
-    recorded from the start if `traced` is true. `processes` has the number of processes that hosts
-    begin with, if that is not 1. A host has machines for at least `room` processes. `disks` and
-    `chunk_bytes` are as in `Plan`.
+    The first `founders` hosts bootstrap it; with 0, all do and the ring never changes. `settings`
+    are extra configuration sections, in which `listen` gives only port numbers. `write` receives
+    trace lines, from the start if `traced`. See `Plan` for the remaining arguments.
     """
 
     def __init__(
@@ -104,19 +94,19 @@ class World:
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
         self.hosts: dict[str, Host] = {}
         self.calm_since: float | None = self.schedule.now
-        """Virtual time since which no fault is active, or None while one is."""
+        """When the last fault ended, or None while one is active."""
         self._settings, self._founders = settings or {}, founders or size
         self.only_crashes_since: float | None = float("-inf")
-        """The same for all faults except those that only end a node and start it again."""
+        """Like `calm_since`, but ignoring crashes and restarts."""
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
         self.disks = {host: HostDisks() for host in hosts}
-        """The disks that each host lists. If it has any, they decide in place of its count."""
+        """Each host's configured disks. If present, they override its process count."""
         for host, sizes in (disks or {}).items():
             self.disks[host].listed = tuple(HostDisk(i, s, i) for i, s in enumerate(sizes) if s)
         self.names = [member_name(h, i) for h in hosts for i in range(max(self.counts[h], room))]
-        """The names of all machines for nodes."""
+        """All possible node names, including spare machines."""
         self._by_host = by_host(self.names)
         self.members = tuple(n for host in hosts[: founders or size] for n in self.wanted_of(host))
         """The members of the ring, as far as the simulator knows."""
@@ -176,7 +166,7 @@ class World:
         return self._by_host[host]
 
     def wanted_of(self, host: str) -> tuple[str, ...]:
-        """Return the members that the configuration of a host asks for."""
+        """Return the member names that a host's configuration specifies."""
         if listed := self.disks[host].listed:
             staying = {0, *(disk.index for disk in listed if disk.state == "stays")}
             return tuple(member_name(host, index) for index in sorted(staying))
@@ -197,7 +187,7 @@ class World:
         return [name for name in self._by_host[host] if name not in self.absent]
 
     def admit(self, name: str, weight: float = 1.0) -> None:
-        """Let a node belong to the cluster from now on, with an empty disk. It does not run yet."""
+        """Add a node to the cluster with an empty disk, without starting it."""
         self.hosts[name].drive.wipe()
         self.absent.pop(name)
         self.since[name] = self.schedule.now
@@ -215,8 +205,7 @@ class World:
         host.reactor = Reactor(host.machine)
         rng = Random(f"{self.seed}:node:{name}:{host.starts}")
         if self.changing and self.elapsed():
-            # By now an operator would list the current members as seeds. This writes them to the
-            # file.
+            # Regenerate the configuration with the current members as seeds, as an operator would.
             self.reweigh(name, host.config.node.weight)
         start = Preparation(host.config)
         env = Environment(
@@ -299,7 +288,7 @@ class World:
             if machine.up:
                 end.out.send(FIN)
             else:
-                # Without power, nothing arrives but what the network has already.
+                # Without power, only data already in flight is delivered.
                 end.out.abandon()
             end.vanish()
         machine.end_process()
@@ -313,11 +302,10 @@ class World:
         return node
 
     def run_for(self, seconds: float) -> None:
-        """Let this much virtual time pass."""
         self.schedule.run_until(self.schedule.now + seconds)
 
     def run_until(self, is_done: Callable[[], object], step_s: float, most_s: float) -> bool:
-        """Let time pass in steps until `is_done()`. Return False if that takes too long."""
+        """Advance time in steps of `step_s` until `is_done()`. Return False after `most_s`."""
         end = self.schedule.now + most_s
         while not is_done():
             if self.schedule.now >= end:
@@ -326,5 +314,5 @@ class World:
         return True
 
     def elapsed(self) -> float:
-        """Return the virtual seconds since this world was made."""
+        """Return the virtual seconds since the start of the simulation."""
         return self.schedule.now - START_S
