@@ -62,17 +62,17 @@ def main(arguments: Sequence[str]) -> int:
 
 def _arguments() -> _Parser:
     parser = _Parser("python -m dynamo.sim", description=__doc__)
-    parser.add_argument("--seeds", type=_positive, metavar="COUNT", help="run so many seeds")
-    parser.add_argument("--start", type=int, default=1, metavar="FIRST", help="the first of them")
+    parser.add_argument("--seeds", type=_positive, metavar="COUNT", help="number of seeds to run")
+    parser.add_argument("--start", type=int, default=1, metavar="FIRST", help="the first seed")
     parser.add_argument(
         "--jobs", type=_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run one seed")
     kinds = parser.add_mutually_exclusive_group()
     for flag, runs in (
-        ("--retries", "that are full of retries"),
-        ("--codes", "with erasure codes"),
-        ("--operator", "in which an operator changes a failing cluster"),
+        ("--retries", "frequent client retries"),
+        ("--codes", "erasure coding"),
+        ("--operator", "operator commands on a failing cluster"),
     ):
         kinds.add_argument(
             flag,
@@ -80,16 +80,16 @@ def _arguments() -> _Parser:
             action="store_const",
             const=flag,
             default="",
-            help=f"draw runs {runs}",
+            help=f"simulate {runs}",
         )
-    parser.add_argument("--trace", action="store_true", help="print its events in simulated time")
+    parser.add_argument("--trace", action="store_true", help="print every simulated event")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
     parser.add_argument(
-        "--shrink", nargs="?", type=int, const=True, metavar="N", help="make a failing run smaller"
+        "--shrink", nargs="?", type=int, const=True, metavar="N", help="minimize a failing seed"
     )
-    parser.add_argument("--out", metavar="FILE", help="where --shrink saves: seed-N.json")
+    parser.add_argument("--out", metavar="FILE", help="output of --shrink (default: seed-N.json)")
     parser.add_argument(
-        "--runs", type=_positive, default=SHRINK_RUNS, help="runs --shrink may use: %(default)s"
+        "--runs", type=_positive, default=SHRINK_RUNS, help="run limit for --shrink: %(default)s"
     )
     return parser
 
@@ -147,7 +147,7 @@ def _story(plan: Plan, *, traced: bool, flag: str) -> int:
 def _shrink(plan: Plan, out: str, runs: int) -> int:
     violations = running.run(plan).tally.violations
     if not violations:
-        print(f"seed {plan.seed} violates no invariant, so there is nothing to make smaller")
+        print(f"seed {plan.seed} violates no invariant, so there is nothing to shrink")
         return 0
     wanted = violations[0].invariant
     print(f"seed {plan.seed} violates {wanted}: {violations[0].text}")

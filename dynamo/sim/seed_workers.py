@@ -132,7 +132,7 @@ def _heard(child: _Child, limit: float) -> Any:
         child.process.kill()
         child.process.join()
         child.pipe.close()
-        return Crash(child.seed, f"no end after {limit:g} real seconds")
+        return Crash(child.seed, f"timed out after {limit:g} real seconds")
     return None
 
 

@@ -139,10 +139,10 @@ def _fault(fault: PlannedFault) -> str:
 
 def _operation(operation: Operation) -> str:
     more = [f"{operation.size} B"] if operation.size else []
-    more += ["with what was seen"] if operation.seen else []
+    more += ["with context"] if operation.seen else []
     more += [f"{name}={value}" for name, value in operation.options.items()]
-    more += [f"gives up after {operation.patience:g} s"] if operation.patience else []
-    more += [f"again at {operation.again}"] if operation.again else []
+    more += [f"times out after {operation.patience:g} s"] if operation.patience else []
+    more += [f"retries at {operation.again}"] if operation.again else []
     where = f"{operation.bucket}/{operation.key}" if operation.key else operation.bucket
     text = f"c{operation.client + 1} {operation.kind} {where} at {operation.entry}"
     return f"{text} ({', '.join(more)})" if more else text

@@ -194,7 +194,7 @@ def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     crashes = {r.seed: r.text for r in results if isinstance(r, Crash)}
     assert "ValueError: three" in crashes[3]
     assert crashes[4] == "its process ended with status 9"
-    assert crashes[5] == "no end after 2 real seconds"
+    assert crashes[5] == "timed out after 2 real seconds"
     report = Report()
     for crash in results:
         if isinstance(crash, Crash):

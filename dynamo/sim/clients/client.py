@@ -125,7 +125,7 @@ class SimulatedClient:
         """
         write = self.history.by_etag.get(etag)
         if write is None or write.file != operation.file:
-            of = f"{write.id} of {write.file}" if write is not None else "nobody's bytes"
+            of = f"{write.id} of {write.file}" if write is not None else "unknown data"
             self.wrong("I2", f"{operation.entry} showed {of} (ETag {etag}) as {where(operation)}")
             return ""
         return write.id

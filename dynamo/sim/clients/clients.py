@@ -48,7 +48,7 @@ class Clients:
             request = requests.put_bucket(name, properties)
             while (answer := self.answer(self._world.names[0], request)).status not in (200, 201):
                 if self._world.schedule.now > end:
-                    raise DynamoError(f"Bucket {name} could not be made: {answer}.")
+                    raise DynamoError(f"Bucket {name} could not be created: {answer}.")
                 self._world.run_for(0.5)
         for name, bucket in exact.items():
             if bucket.versioning:

@@ -73,7 +73,9 @@ async def _head(client: SimulatedClient, operation: Operation) -> None:
         name = client.named(operation, answer.etag)
         size = answer.header(b"content-length")
         if name and size != str(len(client.history.writes[name].body)):
-            client.wrong("I13", f"{operation.entry} told {size} B of {name}, {where(operation)}")
+            client.wrong(
+                "I13", f"{operation.entry} reported {size} B for {name}, {where(operation)}"
+            )
         client.saw(operation, begun, frozenset((name,) if name else ()), answer.context)
     elif answer.status == 404 and answer.context:
         client.saw(operation, begun, frozenset(), answer.context)

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 HOST_DISK_KINDS = {
     "disk_add": "A host gets one more disk. If it had none, its processes become disks.",
-    "disk_remove": "A disk that works is removed.",
-    "disk_replace": "A disk that works is replaced by a new one.",
-    "disk_dies": "A disk is gone. If `amount` < 0.2, it is back at the end. Otherwise it is "
+    "disk_remove": "A healthy disk is removed.",
+    "disk_replace": "A healthy disk is replaced by a new one.",
+    "disk_dies": "A disk fails. If `amount` < 0.2, it is back at the end. Otherwise it is "
     "removed then, or replaced if `amount` > 0.6. One in three of these comes back nevertheless.",
 }
 
@@ -78,10 +78,10 @@ class DiskChanges:
         """Start a disk change. Return "", or the reason why it was skipped."""
         host, layout = fault.targets[0], self.oracle.layout
         if not self.world.changing or not layout.in_ring(host):
-            return f"{host} is in no ring that changes"
+            return f"{host} is not in the ring, or the ring is fixed"
         rng = Random(f"{self.world.seed}:disks:{number}")
         if fault.kind == "disk_add":
-            return "" if self._add(host, rng) else f"{host} has no room for a disk"
+            return "" if self._add(host, rng) else f"{host} has no free disk slot"
         known = [d for d in self._listed(host) if layout.knows(member_name(host, d.index))]
         working = [disk for disk in known if not disk.fault]
         if fault.kind == "disk_dies":

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 
 LINK_KINDS = {
-    "loss": "The share `amount` of the datagrams is lost.",
-    "doubling": "The share `amount` of the datagrams arrives twice.",
+    "loss": "The fraction `amount` of the datagrams is lost.",
+    "doubling": "The fraction `amount` of the datagrams arrives twice.",
     "latency": "All data takes `amount` to twice `amount` seconds longer. Datagrams change order.",
     "bandwidth": "Connections carry no more than `amount` bytes a second.",
     "stream_stall": "Connections carry nothing, but datagrams arrive.",

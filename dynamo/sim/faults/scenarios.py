@@ -26,15 +26,15 @@ PARTITIONS = {"orphans": 16}
 """Partition count overrides. With few partitions, a ring change leaves some nodes unaffected."""
 
 SITUATIONS = {
-    "absent": "A member is down or cut off before the ring changes, and comes back after it.",
+    "absent": "A member is down or partitioned before a ring change, and returns after it.",
     "follower": "A member that clients write through is slow to follow a change of the ring.",
     "rivals": "Two changes of the ring are requested at the same moment, on members that cannot "
     "reach each other or only slowly.",
-    "orphans": "A member leaves for good while the node that holds hints for it is cut off, or "
+    "orphans": "A member leaves while the node that holds hints for it is partitioned, or "
     "shortly after it missed writes.",
     "stalled": "A member's disk stalls while it handles writes or a change of the ring, and others "
     "request a change as well.",
-    "returning": "A member is cut off again and again, also while it receives its hints.",
+    "returning": "A member is repeatedly partitioned, also during hinted handoff.",
 }
 
 ALL = ("plain", "strict", "wide", "fast", "single")

@@ -14,7 +14,7 @@ from dynamo.sim.mirrors.sites import BrokenPromise
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m dynamo.sim.mirrors", description=__doc__)
     parser.add_argument("--seeds", type=int, default=20, help="the number of seeds")
-    parser.add_argument("--start", type=int, default=1, help="the first of them")
+    parser.add_argument("--start", type=int, default=1, help="the first seed")
     parser.add_argument("--seed", type=int, help="run only this seed, and show each step")
     given = parser.parse_args()
     node_logs.silence()

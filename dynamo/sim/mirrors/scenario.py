@@ -196,7 +196,7 @@ class BadDays:
 
     def _put_back(self) -> None:
         site = self.rng.choice((self.here, self.here, self.here, self.there))
-        self._lose(site, "put back")
+        self._lose(site, "rolled back")
         for name in site.names:
             self.world.hosts[name].drive.roll_back(site.snapshots[name])
         self._may_hold |= site is self.here or self.setup.way == "both ways"

@@ -120,7 +120,7 @@ class Checks:
         for file in self._files.having("stored"):
             if is_recoverable(file, written) and not is_recoverable(file, intact):
                 self._excuse(file)
-        self._check_copies(rest, f"{member} was given up without accept_loss, and had")
+        self._check_copies(rest, f"{member} was removed without accept_loss, and had")
 
     def _check_copies(self, members: list[str], event: str) -> None:
         drives = self.truth.intact(members)

@@ -161,7 +161,7 @@ class OperatedCluster:
 
     def _give_up(self, name: str) -> None:
         if name in self.members():
-            self.world.trace.add("sim", f"{name} is given up, and its data is destroyed")
+            self.world.trace.add("sim", f"{name} is declared lost, and its data is destroyed")
             self.given_up.add(name)
             self.erase(name)
 

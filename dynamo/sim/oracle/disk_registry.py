@@ -252,13 +252,13 @@ class DiskRegistry:
                     # A recreated bucket may hold another copy, in a different row.
                     here = sorted(f"{a}.{c}" for at, a, c in dots if at == row)
                     if len(here) > write.tries:
-                        told = f"{write.id} of {self.told(row)} was stored more than once a try"
+                        told = f"{write.id} of {self.told(row)} has several dots per attempt"
                         broken = "I24" if write.is_recalled else "I11"
                         self.broken(broken, f"{told}: {', '.join(here)}")
             elif _identity(known) != _identity(version):
                 self.broken(
                     "I5",
-                    f"the dot {version.id} of {self.told(row)} names two writes: "
+                    f"the dot {version.id} of {self.told(row)} identifies two writes: "
                     f"{self.write_of(known)}, and on {name} {self.write_of(version)}",
                 )
                 continue
@@ -312,7 +312,7 @@ class DiskRegistry:
             return
         self.broken(
             "I7",
-            f"in table {table}, the record of {self.told(row)} on {name} forgot something: "
+            f"in table {table}, the record of {self.told(row)} on {name} lost causal history: "
             f"{describe(old)} became {describe(new)}",
         )
 
@@ -341,7 +341,7 @@ class DiskRegistry:
             else:
                 self.broken(
                     "I7",
-                    f"{name} dropped its copy of {self.told(row)} for {target}, {describe(old)}. "
+                    f"{name} dropped its replica of {self.told(row)} for {target}, {describe(old)}. "
                     f"But {lacking}",
                 )
 

@@ -43,7 +43,7 @@ class CodeChecks(FinalChecks):
             elif version.coded and not allowed[content] <= places:
                 yield f"{told} lacks fragments: {describe_places(places)}"
             elif not version.coded and plan.k > 1 and self._is_due(version):
-                yield f"{name} still has a full copy of {told}: {describe_places(places)}"
+                yield f"{name} still has a full replica of {told}: {describe_places(places)}"
         for content, places in coded.places.items():
             if left := places - allowed.get(content, set()):
                 told = self.registry.told(content[0])
@@ -51,7 +51,7 @@ class CodeChecks(FinalChecks):
         yield from self._damaged()
         for name in self.world.running():
             if self.world.node(name).erasure_coding.builder.builds:
-                yield f"{name} is still making a fragment"
+                yield f"{name} is still building a fragment"
 
     def check(self) -> None:
         """Report the first deviation from the expected fragment placement, if any."""

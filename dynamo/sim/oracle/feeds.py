@@ -57,14 +57,14 @@ class FeedChecks(FinalChecks):
         known = max(reports, key=lambda report: report.order).etag if reports else ""
         wrong, concerned = "", list[Write | None]()
         if len(told) < len(writes):
-            self._broken(reader, f"was told a version of {path(file)} that nobody wrote")
+            self._broken(reader, f"received a version of {path(file)} that nobody wrote")
         elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):
             have = [by_etag[each].id if each else "no file" for each in (known, etag)]
             wrong = f"ends with {have[0]} of {path(file)}, but the store has {have[1]}"
             concerned += [by_etag.get(known), by_etag.get(etag)]
         for newer, older in pairwise(told):
             if self._has_replaced(newer, older):
-                wrong = f"was told {older.id} of {path(file)} after {newer.id}, which replaced it"
+                wrong = f"received {older.id} of {path(file)} after {newer.id}, which replaced it"
                 concerned += [newer, older]
         losses = self.registry.losses
         if not wrong:

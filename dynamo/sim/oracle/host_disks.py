@@ -32,7 +32,7 @@ def unasked_changes(world: World, before: Layout, layout: Layout) -> Iterator[st
         for disk in listed:
             name = member_name(host, disk.index)
             if name in layout.removed and name not in before.removed and disk.state != "lost":
-                yield f"Nobody waits for {name}, although no operator has given its disk up"
+                yield f"{name} is removed without draining, although its disk was not declared lost"
             if name in members or name not in (m.name for m in before.next_members):
                 continue
             if disk.state == "stays" and before.in_ring(name):
@@ -43,4 +43,4 @@ def unasked_changes(world: World, before: Layout, layout: Layout) -> Iterator[st
                     and not new.fault
                     and member_name(host, new.index) not in members
                 ):
-                    yield f"{name} leaves the ring before the disk that replaces it has come"
+                    yield f"{name} leaves the ring before its replacement disk has joined"

@@ -24,9 +24,8 @@ class Description:
 INVARIANTS: dict[str, Description] = {
     "I1": Description(
         "Kept",
-        "No acknowledged write is lost. At rest, every node shows each acknowledged version, "
-        "whatever R is. Only a write that had seen the version, or that had no context, may have "
-        "replaced it.",
+        "No acknowledged write is lost. After convergence, reads through any node with any R "
+        "return it, unless it was superseded by a blind write or by one whose context covers it.",
     ),
     "I2": Description(
         "Genuine",
@@ -35,78 +34,70 @@ INVARIANTS: dict[str, Description] = {
     ),
     "I3": Description(
         "Replaced",
-        "Replaced and deleted versions do not come back. At rest, no node shows a version that an "
-        "acknowledged write or delete replaced.",
+        "Overwritten and deleted versions are not resurrected. After convergence, no node returns "
+        "a version that an acknowledged write or delete superseded.",
     ),
     "I4": Description(
         "Kept",
-        "An old delete does not harm new data. If a key or bucket is created again after its "
-        "deletion, it stays.",
+        "An old delete does not affect a key or bucket that was recreated after it.",
     ),
     "I5": Description(
         "Kept",
-        "A dot names one write. No disk ever holds two writes of a key with the same actor and "
-        "counter.",
+        "Dots are unique: no two writes of a key ever have the same actor and counter.",
     ),
     "I6": Description(
         "Converging",
-        "Replicas converge. At rest, all owners of a key hold equal records, fallbacks hold "
-        "nothing, and every chunk that a record names is on disk. Three things hold earlier. A "
-        "record is stored only after its chunks are durable. Merkle trees differ where records "
-        "differ. A read repairs the owners that answer it.",
+        "Replicas converge: eventually all owners have equal records, fallbacks have none, and "
+        "every referenced chunk exists. At all times, chunks are durable before their record, "
+        "Merkle trees differ where records do, and reads repair the owners that respond.",
     ),
     "I7": Description(
         "Kept",
-        "A disk forgets nothing. A record is only replaced by one that knows all that the old one "
-        "knew. A fallback drops a copy or a hint only after the owner has the data.",
+        "A stored record never loses causal history. A fallback deletes a replica or a hint only "
+        "after the owner has the data.",
     ),
     "I8": Description(
         "Replaced",
-        "A write replaces what its client had seen. The old version never appears as a sibling of "
-        "the new one.",
+        "A write supersedes the versions in its causal context, which never become its siblings.",
     ),
     "I9": Description(
         "Fresh",
-        "Strict quorums never read old data. In a strict bucket with R + W > N, a read or listing "
-        "shows every version that was acknowledged before it began, unless it was replaced. In "
-        "other buckets, a read shows at least what all owners had on disk before it began. Both "
-        "hold while the ring changes, too.",
+        "With a strict quorum and R + W > N, reads and listings return every previously "
+        "acknowledged version that is not superseded. Otherwise, reads return at least what all "
+        "owners had stored. Both also hold during ring changes.",
     ),
     "I10": Description(
         "Durable",
-        "An acknowledged write is durable. When the client gets the answer, W nodes have the write "
-        "on disk.",
+        "When a write is acknowledged, it is durable on W nodes.",
     ),
     "I11": Description(
         "One try, one write",
-        "A try creates one version, even if nodes repeat their requests to each other. Siblings "
-        "come only from concurrent writes or tries.",
+        "Each attempt creates one version, even if peer requests are retried. Siblings result only "
+        "from concurrent writes or attempts.",
     ),
     "I12": Description(
         "Converging",
-        "Listings and totals are right. A listing shows exactly the keys that can be read, once "
-        "and in order. Each node counts its objects and bytes correctly.",
+        "A listing returns exactly the readable keys, once each and in order. Each node's object "
+        "and byte counts are correct.",
     ),
     "I13": Description(
         "Genuine", "Content is never damaged. Clients get exactly the bytes that were stored."
     ),
     "I14": Description(
         "Exact",
-        "A bucket that cannot decide a condition exactly refuses the write with status 501, and "
-        "changes nothing.",
+        "A bucket that is not linearizable rejects conditional writes with 501, without effect.",
     ),
     "I15": Description(
         "Available",
-        "Without faults, everything works. Once no fault has been active for a while, every "
-        "operation succeeds in time. While only one host is down, requests that need two of three "
-        "replicas succeed as well.",
+        "Every operation succeeds in time once no fault has been active for a while. With one host "
+        "down, requests that need two of three replicas still succeed.",
     ),
     "I16": Description(
         "Kept",
-        "A change of the ring loses nothing. All nodes adopt the same layouts. During a change, an "
-        "acknowledged strict write has W owners in both rings. Reads switch to the new ring only "
-        "when R of its owners cannot miss such a write. A node drops data only if others hold it. "
-        "At rest, only the owners hold data, and a node that is in no ring does not serve.",
+        "Ring changes lose no data, and all nodes agree on each layout. Strict-quorum writes reach "
+        "W owners in both rings, and reads switch only when every read quorum overlaps them. A "
+        "node deletes data only if others have it. Eventually only owners store data, and nodes "
+        "outside the ring serve no requests.",
     ),
     "I17": Description(
         "Available",
@@ -115,64 +106,60 @@ INVARIANTS: dict[str, Description] = {
     ),
     "I18": Description(
         "Available",
-        "A node does not collect timers. At rest only a few are pending, however long it has "
-        "worked.",
+        "Nodes do not leak timers.",
     ),
     "I19": Description(
         "Exact",
-        "Conditions are exact. In a strict bucket that keeps the latest version, one order of all "
-        "reads, tries and deletes of a file explains every answer. A conditional write makes at "
-        "most one version, however often it is repeated, and none if it got 412 or 404.",
+        "Strict-quorum, last-write-wins buckets are linearizable per file. A conditional write "
+        "creates at most one version despite retries, and none if it returned 412 or 404.",
     ),
     "I20": Description(
         "Durable",
-        "Copies lie on different hosts. At rest, no host has a record twice. The W nodes that have "
-        "an acknowledged write run on W hosts. Each disk has its share by size, and leaves the "
-        "ring only as its operator has said.",
+        "Replicas are on distinct hosts, both at acknowledgement and after convergence. Each disk "
+        "gets partitions in proportion to its size, and leaves the ring only as configured.",
     ),
     "I21": Description(
         "Feeds",
-        "A feed misses nothing. A reader that keeps the change with the highest order of each file "
-        "ends with the state of the store. Each version that it gets was written by a client, and "
-        "no version follows one that has replaced it.",
+        "The change feed is complete: applying each file's highest-ordered change yields the "
+        "store's state. It delivers only versions that clients wrote, never after their successor.",
     ),
     "I22": Description(
         "No vanishing",
-        "No file vanishes without a delete. Writes that may each replace the other leave one of "
-        "their versions, whatever the clocks say.",
+        "No file disappears without a delete. Of concurrent writes, at least one survives, "
+        "regardless of clock skew.",
     ),
     "I23": Description(
         "Versions stay",
-        "With versioning, each acknowledged write is among the versions of its file, and each "
-        "version keeps its id, until a client deletes it by that id.",
+        "With versioning, each acknowledged write remains an object version with a stable id, "
+        "until a client deletes that id.",
     ),
     "I24": Description(
         "Retry keys",
-        "With a strict quorum, an acknowledged write that is sent again changes nothing, as long "
-        "as its file remembers it.",
+        "With a strict quorum, resending an acknowledged write within the idempotency window has "
+        "no effect.",
     ),
     "I25": Description(
         "Kept",
-        "A code loses nothing. From the moment that a node frees its copy of a version, and until "
-        "no disk has the version, its fragments survive the loss of any M hosts. At rest, all "
-        "large versions are coded, each holder has its fragment, and no other fragment is left.",
+        "Once any full replica of a version is freed, its fragments survive the loss of any M "
+        "hosts. After convergence, all large versions are erasure-coded, with no missing or "
+        "surplus fragments.",
     ),
     "I26": Description(
         "Kept",
-        "No last intact copy is erased. Whatever an operator does without `force` or "
-        "`accept_loss`, every file can still be recovered. A damaged file keeps its record.",
+        "No operator command without `force` or `accept_loss` makes a file unrecoverable. A "
+        "damaged file keeps its record.",
         needs_operator=True,
     ),
     "I27": Description(
         "Kept",
-        "Reported redundancy is not above the truth. Every file survives as many host failures as "
-        "its partition is reported to, apart from damage that no read has detected yet.",
+        "Every file survives as many host failures as reported for its partition, apart from "
+        "undetected corruption.",
         needs_operator=True,
     ),
     "I28": Description(
         "Available",
-        "Every change of the ring or of disks ends, or says truly what it needs. If that is space, "
-        "deleting files provides it.",
+        "Every ring or disk change completes, or correctly reports what blocks it. If that is free "
+        "space, deleting files unblocks it.",
         needs_operator=True,
     ),
 }

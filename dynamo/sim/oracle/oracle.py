@@ -224,7 +224,7 @@ class Oracle:
             self.live.broken("I6", "Some nodes are down, or other nodes believe that they are.")
         why = self.rings.why_not_steady()
         if why:
-            self.live.broken("I16", f"The change of the ring does not end. {why}")
+            self.live.broken("I16", f"The ring change does not complete. {why}")
         rest.converged()
         ListingChecks(rest).listings(rest.read_all())
         BucketChecks(rest).last_changes()

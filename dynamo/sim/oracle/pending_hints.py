@@ -119,7 +119,7 @@ class PendingHintChecks(FinalChecks):
                 shown, partial(self._is_there, away=away, began=began, r=shown.r)
             )
             if lacking:
-                self._lost(lacking, shown, f"while {', '.join(away)} are cut off")
+                self._lost(lacking, shown, f"while {', '.join(away)} are partitioned")
 
     def _few(self, row: bytes, away: Sequence[str]) -> bool:
         """Return True if some, but not all, of a row's owners are partitioned away."""

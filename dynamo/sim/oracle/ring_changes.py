@@ -85,7 +85,7 @@ class RingChecks:
         if known != layout:
             self._broken(f"{drive} adopts {layout}, but another drive has adopted {known}")
         elif len(births) > 1:
-            self._broken(f"{drive} adopts a layout of a separately founded cluster: {layout}")
+            self._broken(f"{drive} adopts a layout of a separately bootstrapped cluster: {layout}")
         else:
             self.live.tally.held("I16")
         if layout.order > self.latest.order:

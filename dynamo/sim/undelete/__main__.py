@@ -13,7 +13,7 @@ from dynamo.sim.undelete.scenario import UndeleteFailure, UndeleteRun
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m dynamo.sim.undelete", description=__doc__)
     parser.add_argument("--seeds", type=int, default=20, help="the number of seeds")
-    parser.add_argument("--start", type=int, default=1, help="the first of them")
+    parser.add_argument("--start", type=int, default=1, help="the first seed")
     given = parser.parse_args()
     node_logs.silence()
     failed, events = 0, Counter[str]()

@@ -103,7 +103,7 @@ class UndeleteRun:
         world.admit("n4")
         world.start("n4")
         world.run_for(self.rng.uniform(0, 3))
-        if self._happens("node lost for good"):
+        if self._happens("node lost permanently"):
             removal = msgspec.json.encode({"name": victim, "force": True})
             self._until(
                 lambda: (
