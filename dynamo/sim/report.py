@@ -83,9 +83,6 @@ class Report:
 
     def lines(self, real_seconds: float) -> Iterable[str]:
         yield from _counts(self.tally, self._flag)
-        for name, about in INVARIANTS.items():
-            if about.why:
-                yield f"{name} not yet: {about.why}"
         for kind in self._kinds:
             yield f"fault {kind} injected={self.injected[kind]}"
         for reason, count in sorted(self.excused.items()):
@@ -145,9 +142,7 @@ def _counts(tally: Tally, flag: str) -> Iterable[str]:
 def _invariants(flag: str) -> tuple[str, ...]:
     if flag == OPERATOR:
         return operator_run.INVARIANTS
-    return tuple(
-        name for name, about in INVARIANTS.items() if not (about.why or about.needs_operator)
-    )
+    return tuple(name for name, about in INVARIANTS.items() if not about.needs_operator)
 
 
 try:

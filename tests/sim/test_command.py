@@ -93,7 +93,7 @@ def test_seeds_can_run_in_two_processes_with_one_summary() -> None:
     lines = done.stdout.splitlines()
     assert done.stderr == ""
     for name, about in INVARIANTS.items():
-        start = f"{name} exercised=" if not about.why else f"{name} not yet: "
+        start = f"{name} exercised="
         assert sum(line.startswith(start) for line in lines) == (0 if about.needs_operator else 1)
     for kind in KINDS:
         start = f"fault {kind} injected="
@@ -131,9 +131,8 @@ def test_wrong_arguments_are_explained_in_one_line(
 
 def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> Outcome:
     tally = Tally()
-    for name, about in INVARIANTS.items():
-        if not about.why:
-            tally.held(name, 2)
+    for name in INVARIANTS:
+        tally.held(name, 2)
     if broken:
         tally.broken("I1", 12.5, "w7 of plain/k is nowhere")
     return Outcome(

@@ -14,9 +14,6 @@ class Description:
 
     text: str
 
-    why: str = ""
-    """The reason why no run can test it, or ""."""
-
     needs_operator: bool = False
     """True if only runs with `--operator` test it."""
 
@@ -98,11 +95,6 @@ INVARIANTS: dict[str, Description] = {
         "W owners in both rings, and reads switch only when every read quorum overlaps them. A "
         "node deletes data only if others have it. Eventually only owners store data, and nodes "
         "outside the ring serve no requests.",
-    ),
-    "I17": Description(
-        "Available",
-        "Old and new versions of the software work in one cluster.",
-        "There is only one version of the format.",
     ),
     "I18": Description(
         "Available",

@@ -34,10 +34,6 @@ READ_BYTES = 64 * 1024
 class TcpEndpoint:
     """One end of a simulated TCP connection."""
 
-    # The HTTP client and server set these attributes on Twisted's transports. They have no effect
-    # here.
-    SEND_LIMIT = bufferSize = 64 * 1024
-
     far: TcpEndpoint
     """The remote endpoint. Set by `join`, as is `out`."""
     out: Pipe
@@ -68,7 +64,6 @@ class TcpEndpoint:
         self._write_closed = False
         self._told_full = False
         self._producer: Any = None
-        self._streaming = False
 
     # Connection lifecycle.
 
@@ -251,8 +246,7 @@ class TcpEndpoint:
         self.out.write(bytes(data))
         if self._producer is not None and not self._told_full and self._under_way() > WINDOW_BYTES:
             self._told_full = True
-            if self._streaming:
-                self._producer.pauseProducing()
+            self._producer.pauseProducing()
 
     def writeSequence(self, iovec: Any) -> None:
         self.write(b"".join(iovec))
@@ -273,24 +267,14 @@ class TcpEndpoint:
             self._producer.resumeProducing()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
+        assert streaming, "only push producers are supported"
         if self._producer is not None:
             raise RuntimeError("Another producer is registered.")
         if not self.connected:
             producer.stopProducing()
             return
-        self._producer, self._streaming = producer, streaming
+        self._producer = producer
         self._told_full = False
-        if not streaming:
-            self.reactor.soon(self._pull)
-
-    def _pull(self) -> None:
-        if self._producer is None or self._streaming or not self.connected:
-            return
-        if self._under_way() > WINDOW_BYTES:
-            self._told_full = True
-            return
-        self._producer.resumeProducing()
-        self.reactor.soon(self._pull)
 
     def unregisterProducer(self) -> None:
         self._producer = None
