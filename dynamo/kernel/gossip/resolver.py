@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import attrs
 from twisted.internet.interfaces import IResolutionReceiver
 from zope.interface import implementer
+
+from dynamo.bounds import BoundedMap
 
 KEPT_S = 30.0
 """TTL of a successful lookup."""
@@ -62,6 +65,14 @@ def resolve_host(reactor: Any, host: str, port: int, ended: Callable[[list[str]]
         ended([])
 
 
+@attrs.define(eq=False)
+class _CacheEntry:
+    found: Where | None = None
+    """The last successful result, which stays in use while lookups fail."""
+    expires_at: float = 0.0
+    """Infinite for numeric addresses."""
+
+
 class Resolver:
     """Resolves "host:port" to (IP, port), refreshing names in use every `KEPT_S`.
 
@@ -72,31 +83,26 @@ class Resolver:
         self._clock = clock
         self.own_ip = "0.0.0.0"
         """The IP address of the socket that sends the datagrams."""
-        self._known: dict[str, Where] = {}
-        """The last IP address and port found for each address."""
-        self._fresh_until: dict[str, float] = {}
-        """Cache expiry time of each host name. Numeric addresses never expire."""
+        self._cache = BoundedMap[str, _CacheEntry](NAMES_MAX)
         self._looking = 0
 
     def now(self, address: str) -> Where | None:
         """Return the cached (IP, port), or None if unresolved or invalid. Start a lookup if due."""
-        known = self._known.get(address)
-        if known is not None and address not in self._fresh_until:
-            return known
+        entry = self._cache.touch(address) or _CacheEntry()
+        if self._clock.seconds() < entry.expires_at:
+            return entry.found
         host, _, digits = address.rpartition(":")
         if not host or not digits.isdecimal() or not 0 < int(digits[:6]) < 65536:
             return None
         host, port = host.strip("[]"), int(digits)
-        if len(self._known) + len(self._fresh_until) > NAMES_MAX:
-            self._known.clear()
-            self._fresh_until.clear()
+        self._cache[address] = entry
         try:
             ipaddress.ip_address(host)
         except ValueError:
-            self._look_up(address, host, port)
-            return self._known.get(address)
-        self._known[address] = (self._choose([host]), port)
-        return self._known[address]
+            self._look_up(entry, host, port)
+        else:
+            entry.found, entry.expires_at = (self._choose([host]), port), inf
+        return entry.found
 
     def name_sender(self, source: Where, address: str | None) -> str:
         """Return the reply address for a datagram from `source`.
@@ -106,17 +112,16 @@ class Resolver:
         its cache entry early.
         """
         ip, port = without_mapping(source[0]), source[1]
-        if address is not None and address in self._fresh_until:
+        if address and (entry := self._cache.get(address)) and entry.expires_at < inf:
             found = self.now(address)
             if found is not None and (without_mapping(found[0]), found[1]) == (ip, port):
                 return address
-            soon = self._clock.seconds() + AGAIN_S
-            self._fresh_until[address] = min(self._fresh_until.get(address, soon), soon)
+            entry.expires_at = min(entry.expires_at, self._clock.seconds() + AGAIN_S)
         return format_address(ip, port)
 
     def is_of_other_family(self, address: str) -> bool:
         """Return True if `address` resolved to an IP version that the socket cannot send to."""
-        known = self._known.get(address)
+        known = self._cache.get(address, _CacheEntry()).found
         return known is not None and (":" in known[0]) != (":" in self.own_ip)
 
     def _choose(self, found: list[str]) -> str:
@@ -125,18 +130,17 @@ class Resolver:
         ip = min(found, key=lambda each: (":" in each) == has_ipv4)
         return MAPPED + ip if self.own_ip == "::" and ":" not in ip else ip
 
-    def _look_up(self, address: str, host: str, port: int) -> None:
-        now = self._clock.seconds()
-        if now < self._fresh_until.get(address, 0) or self._looking >= LOOK_UPS_MAX:
+    def _look_up(self, entry: _CacheEntry, host: str, port: int) -> None:
+        if self._looking >= LOOK_UPS_MAX:
             return
-        self._fresh_until[address] = now + KEPT_S
+        entry.expires_at = self._clock.seconds() + KEPT_S
         self._looking += 1
 
         def ended(found: list[str]) -> None:
             self._looking -= 1
             if found:
-                self._known[address] = (self._choose(found), port)
+                entry.found = (self._choose(found), port)
             else:
-                self._fresh_until[address] = self._clock.seconds() + AGAIN_S
+                entry.expires_at = self._clock.seconds() + AGAIN_S
 
         resolve_host(self._clock, host, port, ended)

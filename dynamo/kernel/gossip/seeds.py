@@ -5,14 +5,15 @@ A host name stands for all its IPv4 and IPv6 addresses, so one DNS name can list
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, Protocol
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.defer import Deferred
 
 from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, Where, format_address, resolve_host
+from dynamo.runtime.repeater import Repeater
 
 ADDRESSES_MAX = 256
 """Maximum number of addresses used per host name."""
@@ -35,7 +36,8 @@ class Seeds:
     def __init__(self, configured: Iterable[Where], clock: Any, listener: SeedListener) -> None:
         self._clock, self._listener = clock, listener
         self._found = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
-        self._timers: dict[Where, IDelayedCall] = {}
+        names = (seed for seed, found in self._found.items() if not found)
+        self._lookups = [Repeater(clock, partial(self._resolve, seed)) for seed in names]
         self._stopped = False
 
     @property
@@ -50,27 +52,23 @@ class Seeds:
 
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
-        for seed in self._found:
-            if not _is_numeric(seed):
-                self._resolve(seed)
+        for lookup in self._lookups:
+            lookup.wake()
 
     def stop(self) -> None:
         self._stopped = True
-        for timer in self._timers.values():
-            if timer.active():
-                timer.cancel()
+        for lookup in self._lookups:
+            lookup.stop()
 
-    def _resolve(self, seed: Where) -> None:
-        resolve_host(self._clock, *seed, partial(self._resolved, seed))
-
-    def _resolved(self, seed: Where, ips: Sequence[str]) -> None:
-        if self._stopped:
-            return
-        seconds = AGAIN_S if self._listener.needs_seeds else KEPT_S
-        self._timers[seed] = self._clock.callLater(seconds, self._resolve, seed)
-        if ips:  # While DNS fails, the last addresses stay in use.
+    async def _resolve(self, seed: Where) -> float:
+        resolved = Deferred[list[str]]()
+        resolve_host(self._clock, *seed, resolved.callback)
+        ips = await resolved
+        delay_s = AGAIN_S if self._listener.needs_seeds else KEPT_S
+        if ips and not self._stopped:  # While DNS fails, the last addresses stay in use.
             self._found[seed] = [(ip, seed[1]) for ip in ips[:ADDRESSES_MAX]]
             self._listener.seeds_resolved()
+        return delay_s
 
 
 def _is_numeric(seed: Where) -> bool:

@@ -12,6 +12,7 @@ from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from dynamo.bounds import backoff
 from dynamo.sim.world.network import Machine, Network, SocketOwner
 from dynamo.sim.world.tcp import TcpEndpoint
 from dynamo.sim.world.tcp_pipe import RESET
@@ -93,7 +94,7 @@ class _Nowhere:
             connector.connectionFailed(Failure(error))
 
 
-AGAIN_S = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
+AGAIN_S = tuple(backoff(retries, 1.0) for retries in range(6))
 """SYN retransmission delays (RFC 6298), for Linux's default `tcp_syn_retries` of 6."""
 
 

@@ -80,6 +80,7 @@ def test_addresses_of_both_families_follow_dns_and_outlast_its_failure(dns: list
     seeds = Seeds([Address("store.test", 1)], cluster.clock, Mock(needs_seeds=False))
     dns += ["192.0.2.1", "2001:db8::1"]
     seeds.start()
+    cluster.pass_time(1)
     dns.clear()
     cluster.pass_time(KEPT_S + 1)
     assert seeds.addresses == ["192.0.2.1:1", "[2001:db8::1]:1"]
