@@ -162,7 +162,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     assert "fault kill injected=2" in lines
     assert "excused, sent twice: 2" in lines
     at = lines.index("seed 9 violates I1")
-    assert lines[at + 1] == "  I1 (Kept) at 12.500 s: w7 of plain/k is nowhere"
+    assert lines[at + 1] == "  I1 (No lost writes) at 12.500 s: w7 of plain/k is nowhere"
     assert lines[at + 2] == "  python -m dynamo.sim --seed 9 --trace"
     assert "2 seeds, 1.00 simulated hours (5.0 of nodes), 20 requests, 3.0 s real" in "\n".join(
         lines

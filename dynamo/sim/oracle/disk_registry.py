@@ -341,7 +341,7 @@ class DiskRegistry:
             else:
                 self.broken(
                     "I7",
-                    f"{name} dropped its replica of {self.told(row)} for {target}, {describe(old)}. "
+                    f"{name} dropped its copy of {self.told(row)} for {target}, {describe(old)}. "
                     f"But {lacking}",
                 )
 

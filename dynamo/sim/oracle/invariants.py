@@ -20,26 +20,26 @@ class Description:
 
 INVARIANTS: dict[str, Description] = {
     "I1": Description(
-        "Kept",
+        "No lost writes",
         "No acknowledged write is lost. After convergence, reads through any node with any R "
         "return it, unless it was superseded by a blind write or by one whose context covers it.",
     ),
     "I2": Description(
-        "Genuine",
+        "Integrity",
         "Nodes invent no data. Every version that a client sees was written to this key by a "
         "client, and is complete.",
     ),
     "I3": Description(
-        "Replaced",
+        "No resurrection",
         "Overwritten and deleted versions are not resurrected. After convergence, no node returns "
         "a version that an acknowledged write or delete superseded.",
     ),
     "I4": Description(
-        "Kept",
+        "No lost writes",
         "An old delete does not affect a key or bucket that was recreated after it.",
     ),
     "I5": Description(
-        "Kept",
+        "No lost writes",
         "Dots are unique: no two writes of a key ever have the same actor and counter.",
     ),
     "I6": Description(
@@ -49,16 +49,16 @@ INVARIANTS: dict[str, Description] = {
         "Merkle trees differ where records do, and reads repair the owners that respond.",
     ),
     "I7": Description(
-        "Kept",
+        "No lost writes",
         "A stored record never loses causal history. A fallback deletes a replica or a hint only "
         "after the owner has the data.",
     ),
     "I8": Description(
-        "Replaced",
+        "No resurrection",
         "A write supersedes the versions in its causal context, which never become its siblings.",
     ),
     "I9": Description(
-        "Fresh",
+        "Read-after-write",
         "With a strict quorum and R + W > N, reads and listings return every previously "
         "acknowledged version that is not superseded. Otherwise, reads return at least what all "
         "owners had stored. Both also hold during ring changes.",
@@ -68,7 +68,7 @@ INVARIANTS: dict[str, Description] = {
         "When a write is acknowledged, it is durable on W nodes.",
     ),
     "I11": Description(
-        "One try, one write",
+        "At most once",
         "Each attempt creates one version, even if peer requests are retried. Siblings result only "
         "from concurrent writes or attempts.",
     ),
@@ -78,10 +78,10 @@ INVARIANTS: dict[str, Description] = {
         "and byte counts are correct.",
     ),
     "I13": Description(
-        "Genuine", "Content is never damaged. Clients get exactly the bytes that were stored."
+        "Integrity", "Content is never damaged. Clients get exactly the bytes that were stored."
     ),
     "I14": Description(
-        "Exact",
+        "Linearizable",
         "A bucket that is not linearizable rejects conditional writes with 501, without effect.",
     ),
     "I15": Description(
@@ -90,7 +90,7 @@ INVARIANTS: dict[str, Description] = {
         "down, requests that need two of three replicas still succeed.",
     ),
     "I16": Description(
-        "Kept",
+        "No lost writes",
         "Ring changes lose no data, and all nodes agree on each layout. Strict-quorum writes reach "
         "W owners in both rings, and reads switch only when every read quorum overlaps them. A "
         "node deletes data only if others have it. Eventually only owners store data, and nodes "
@@ -101,7 +101,7 @@ INVARIANTS: dict[str, Description] = {
         "Nodes do not leak timers.",
     ),
     "I19": Description(
-        "Exact",
+        "Linearizable",
         "Strict-quorum, last-write-wins buckets are linearizable per file. A conditional write "
         "creates at most one version despite retries, and none if it returned 412 or 404.",
     ),
@@ -121,29 +121,29 @@ INVARIANTS: dict[str, Description] = {
         "regardless of clock skew.",
     ),
     "I23": Description(
-        "Versions stay",
+        "Version retention",
         "With versioning, each acknowledged write remains an object version with a stable id, "
         "until a client deletes that id.",
     ),
     "I24": Description(
-        "Retry keys",
+        "Idempotency",
         "With a strict quorum, resending an acknowledged write within the idempotency window has "
         "no effect.",
     ),
     "I25": Description(
-        "Kept",
+        "No lost writes",
         "Once any full replica of a version is freed, its fragments survive the loss of any M "
         "hosts. After convergence, all large versions are erasure-coded, with no missing or "
         "surplus fragments.",
     ),
     "I26": Description(
-        "Kept",
+        "No lost writes",
         "No operator command without `force` or `accept_loss` makes a file unrecoverable. A "
         "damaged file keeps its record.",
         needs_operator=True,
     ),
     "I27": Description(
-        "Kept",
+        "No lost writes",
         "Every file survives as many host failures as reported for its partition, apart from "
         "undetected corruption.",
         needs_operator=True,
