@@ -1,14 +1,12 @@
-"""Compares the cost of a PUT and a GET with that at another commit.
+"""Compares the CPU cost of PUT and GET with another commit.
 
-Each round starts nodes of that commit and nodes of this tree, side by side. They get the same load
-of 4 KiB objects in turns of a second, which shows differences of a few percent. The load comes from
-32 clients that wait for each answer. With `--fixed-rate`, it also comes at half of the rate that
-these have reached at the commit, from clients that do not wait.
+Each round runs both versions side by side, alternating one-second loads of 4 KiB objects, which
+resolves differences of a few percent. The load is closed-loop, from 32 clients. `--fixed-rate` adds
+an open-loop load at half of the other commit's throughput.
 
-On three nodes, every node owns every object. On five, two of five requests reach a node that does
-not. `--conflicts` chooses the kinds of buckets: those that keep `siblings`, those that keep the
-`latest` version, and those that have `strict` quorums too. `s3` is such a bucket through S3, with
-signatures checked.
+On three nodes, every node owns every object; on five, two in five requests reach a non-owner.
+`--conflicts` selects the bucket types: `siblings`, `latest` (last-write-wins), `strict` (also a
+strict quorum) and `s3` (the same through S3, with signature verification).
 """
 
 from __future__ import annotations
@@ -83,10 +81,12 @@ def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("commit", help="the commit to compare with")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=10.0, help="of each load in a round")
+    parser.add_argument(
+        "--seconds", type=float, default=10.0, help="duration of each load per round"
+    )
     parser.add_argument("--nodes", type=int, nargs="+", default=[3], help="sizes of the cluster")
     parser.add_argument("--conflicts", nargs="+", default=["siblings"], choices=list(BUCKETS))
-    parser.add_argument("--fixed-rate", action="store_true", help="add clients that do not wait")
+    parser.add_argument("--fixed-rate", action="store_true", help="add an open-loop load")
     parser.add_argument("--tls", action="store_true", help="for clients and between nodes")
     arguments = parser.parse_args()
     commit = arguments.commit

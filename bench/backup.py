@@ -1,6 +1,6 @@
-"""Measures a first backup of many small files, later ones, a check and a restore.
+"""Measures full and incremental backups of many small files, verification and restore.
 
-Each line has the seconds and the peak memory of the command, with its start.
+Reports each command's duration and peak memory, including startup.
 """
 
 from __future__ import annotations

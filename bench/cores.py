@@ -1,11 +1,11 @@
-"""Compares a host with several processes to a node with one. It needs the program wrk.
+"""Compares a multi-process host with a single-process node. Requires wrk.
 
-Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
-one address, in turns, by signed links of S3 or through `/v1` without keys. The clients run on the
-same cores, and the table says how much they use. The row "2 stores" has two nodes that know
-nothing of each other, with half of the clients each. No host can be faster on this machine.
+Each is a separate cluster with N=1. In alternating runs, 32 clients PUT and GET 4 KiB objects
+through presigned URLs or unauthenticated `/v1`. The clients share the servers' cores; their CPU use
+is reported. The row "2 stores", two independent nodes with half of the clients each, is the upper
+bound for this machine.
 
-With `--rest`, it measures the processor time and the memory of a host without clients.
+`--rest` measures the CPU time and memory of an idle host.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Measures what a reader of the feed and a webhook add to the cost of a PUT.
+"""Measures the overhead of a change feed reader and of a webhook.
 
-The cost is the CPU time of three nodes for each PUT of 4 KiB, until the listener has got it. Each
-round takes all kinds of listeners in turn.
+Reports the CPU time of three nodes per 4 KiB PUT, including event delivery. Each round alternates
+between all consumer types.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Measures how much thousands of idle or stalled clients slow down the others.
+"""Measures how thousands of idle or stalled connections affect active clients.
 
-A few clients store and read small and large objects. First they are alone. Then thousands of others
-hold a connection: some idle, some in the middle of an upload or a download that does not go on. The
-table shows the response times and the refusals of the active clients, and the node's highest
-memory.
+A few clients write and read small and large objects, first alone, then alongside idle connections
+and stalled uploads and downloads. Reports their latency and rejections, and the node's peak memory.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Measures a page of 100 folders above more and more files. It should cost the same.
+"""Measures listing 100 common prefixes as the object count grows. The cost should be constant.
 
-The records are written directly into the stores of three stopped nodes, and without the indexes,
-which no listing reads.
+Records are written directly into three stopped nodes' stores, without the indexes, which listings
+do not use.
 """
 
 from __future__ import annotations

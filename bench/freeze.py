@@ -1,11 +1,8 @@
-"""Measures how long clients wait while a node is frozen, like a paused virtual machine.
+"""Measures client latency while one node is paused, like a suspended virtual machine.
 
-Clients store and read objects of 4 KiB through all nodes but the last (N=3, R=2, W=2, profile lan).
-First all nodes run. Then the last one is frozen with SIGSTOP for some seconds, under the same load.
-
-A response time runs from the first byte of the request to the end of the answer. On five nodes, the
-table separates requests to an owner of the object from those to other nodes, which must pass them
-on.
+Clients write and read 4 KiB objects through all nodes but the last (N=3, R=2, W=2, profile lan),
+before and while the last is paused with SIGSTOP. Latency runs from the first request byte to the
+end of the response. On five nodes, owner and non-owner coordinators are reported separately.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
-"""Measures how fast real nodes notice each other's starts and crashes, and at what traffic.
+"""Measures join and failure detection times, and gossip traffic, on real nodes.
 
-The times come from the nodes' own records. A start counts from the start of the process, and a
-crash or a stop from the signal.
-
-The traffic is measured while nothing happens, with the nodes' own counters. It includes 28 bytes of
-IP and UDP headers for each packet. It does not include TCP, over which members compare their lists
-from time to time.
+Times run from the process start or the signal to the nodes' own records of the event. Traffic comes
+from the counters of idle nodes. It includes 28 bytes of IP and UDP headers per packet, but not the
+periodic state exchanges over TCP.
 """
 
 from __future__ import annotations

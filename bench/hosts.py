@@ -1,9 +1,9 @@
-"""Measures in the simulator a cluster whose hosts have many processes.
+"""Simulates a cluster with many processes per host.
 
-`gossip` runs the membership protocol alone, beside the same hosts with one process each. It counts
-datagrams and full exchanges at rest, and kills hosts and processes. `files` runs whole nodes. They
-found a cluster and store files, the disks are searched for the copies, and then a process and a
-host are killed while a client goes on. Times are simulated, so they are the same on every machine.
+`gossip` runs only the membership protocol, compared with one process per host. It measures idle
+traffic, then kills hosts and processes. `files` bootstraps full nodes, stores files, verifies
+replica placement, and kills a process and a host under load. Times are virtual, and therefore
+machine-independent.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Measures what a PUT and a GET cost on three nodes, without TLS and with it.
+"""Measures the cost of PUT and GET on three nodes, with and without TLS.
 
-The loads are objects of 4 KiB from 32 clients that wait for each answer, at a fixed rate from
-clients that do not, and from a single client; and objects of 1 MiB. A second table has the nodes at
-rest, and their memory while one large object passes. It takes five minutes, or about one with
-`--quick`.
+Workloads: 4 KiB objects from 32 closed-loop clients, at a fixed rate, and from one client; and 1
+MiB objects. A second table shows idle nodes, and memory use while streaming a large object. Takes
+five minutes, or about one with `--quick`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Measures the memory that bodies take, beside `limits.memory_bytes`.
+"""Compares actual memory use with `limits.memory_bytes`.
 
-Three nodes with TLS and a small limit get many large uploads and downloads at once. Then one node
-misses some files, and gets them by handoff. At last it loses its disk, and is refilled. The clients
-go on all the time, and try again after a 503.
+Three nodes with TLS and a small limit serve many concurrent large uploads and downloads, which
+retry on 503. Meanwhile, one node goes through hinted handoff and then disk recovery.
 
-A figure is the most by which the anonymous memory of a node has grown since it was idle. So it
-includes what no budget counts, such as the buffers of OpenSSL and the gaps in the heap.
+Reports the peak growth of a node's anonymous memory over idle, which includes unbudgeted memory
+such as OpenSSL buffers and heap fragmentation.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Measures a range and a HEAD in a file of 256 MiB and in one of 20 GiB, on three nodes.
+"""Measures range reads and HEAD on a 256 MiB and a 20 GiB file, on three nodes.
 
-To upload 20 GiB would take minutes. So the stopped nodes get a record that names the chunks of the
-smaller file 80 times. One client sends the requests, and checks the bytes of each range.
+To avoid a long upload, the large file's record is written directly, and references the small file's
+chunks 80 times. One client sends the requests and verifies each range.
 """
 
 from __future__ import annotations

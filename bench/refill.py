@@ -1,7 +1,6 @@
-"""Measures how fast an emptied node of an idle cluster gets its files back.
+"""Measures how fast a wiped node recovers its data in an idle cluster.
 
-One client first uploads the files, one after another. The node should be at least as fast. Its time
-counts from the moment at which it is ready.
+Recovery is timed from node readiness, and should be at least as fast as the sequential upload.
 """
 
 from __future__ import annotations

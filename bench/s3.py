@@ -1,7 +1,7 @@
-"""Compares the cost of a PUT and a GET through S3 with that through `/v1`, in the same bucket.
+"""Compares the cost of PUT and GET through S3 and through `/v1`, in the same bucket.
 
-Three nodes serve both APIs and check the signature of every request. 32 clients use them in turns,
-with objects of 4 KiB. A further turn has PUTs with the condition that the file does not exist.
+32 clients alternate between the APIs with 4 KiB objects, on three nodes that verify every
+signature. An additional run measures create-if-absent PUTs.
 """
 
 from __future__ import annotations

@@ -1,15 +1,12 @@
-"""Measures how PUTs, GETs, listings and restarts change as a store fills with small files.
+"""Measures PUT, GET, listing and restart performance as a store fills with small files.
 
-The nodes can be held to an amount of memory, with the files that the kernel caches for them, and
-their disks to a number of reads a second, as a hard disk has. It needs root and cgroups.
+With root and cgroups, each node's memory (including page cache) and read IOPS can be limited.
 
-For each number of objects the nodes are filled, killed, and started again without anything in
-memory. Clients put only the last objects of each step. Others are written into the stores directly
-(`bench/harness/direct_fill.py`).
+For each object count, the nodes are filled, killed and restarted with a cold cache. Clients upload
+only the last objects of each step; `bench/harness/direct_fill.py` writes the rest.
 
-Then clients read as many objects as fit into the memory of all nodes, each once. After that they
-read random objects and a few frequent ones in short turns, so that both meet the same speed of the
-machine, which drifts. "Kept" is the ratio of their speeds, and should be 80 % or more.
+Clients then warm the caches, and alternate short runs of random and hot-key reads to cancel out
+drift in machine speed. "Kept" is the ratio of these throughputs, and should be at least 80 %.
 """
 
 from __future__ import annotations
@@ -275,7 +272,7 @@ def main() -> None:
     parser.add_argument("--object-bytes", type=int, default=4096)
     parser.add_argument("--memory", type=int, default=0, help="MiB of memory for each node")
     parser.add_argument("--reads", type=int, default=0, help="reads a second for each disk")
-    parser.add_argument("--seconds", type=float, default=10.0, help="three times a turn")
+    parser.add_argument("--seconds", type=float, default=10.0, help="3 times the length of a run")
     parser.add_argument("--json", type=Path, help="also write all figures to this file")
     arguments = parser.parse_args()
     steps = [int(step) for step in arguments.objects.split(",")]

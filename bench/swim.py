@@ -173,7 +173,7 @@ def main() -> None:
     """Print the tables that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="fewer members and fewer runs")
-    parser.add_argument("--table", type=int, choices=(1, 2, 3), help="only this one")
+    parser.add_argument("--table", type=int, choices=(1, 2, 3), help="run only this table")
     chosen = parser.parse_args()
     tables = {1: table_of_crashes, 2: table_of_stalls, 3: table_of_multipliers}
     for number, table in tables.items():

@@ -1,8 +1,8 @@
-"""A minimal Klein server, with whose CPU time per request that of the nodes is compared.
+"""A minimal Klein server, the baseline for CPU time per request.
 
     python -m bench.harness.bare_route PORT
 
-Its only route reads the request's body and returns 4 KiB. Like a node, it writes no access log.
+Its only route reads the request body and returns 4 KiB. Like a node, it writes no access log.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
-"""A load generator: clients that send requests over open connections.
+"""A load generator with keep-alive connections, run in a separate process (`start_clients`).
 
-They run in a process of their own (`start_clients`). Each client sends a request, waits for the
-whole answer, and then sends the next. Such clients slow down with the servers, and tend to fall
-into step. Independent users do neither, so a load can also have a fixed rate.
-
-The bytes of an object follow from its key and its size. So a client can check the answer to a GET,
-and it does so for every 32nd.
+Closed-loop clients slow down with the servers and tend to synchronize, so fixed-rate (open-loop)
+load is also supported. Object bodies are derived from key and size; every 32nd GET is verified.
 """
 
 from __future__ import annotations

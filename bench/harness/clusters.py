@@ -1,4 +1,4 @@
-"""A cluster of real nodes for the length of a `with` block, with its buckets and an access key."""
+"""A context manager for a cluster of real nodes, with buckets and an access key."""
 
 from __future__ import annotations
 

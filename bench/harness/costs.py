@@ -1,10 +1,8 @@
-"""Measures what a load costs the nodes, and compares such costs.
+"""Measures and compares CPU cost per request.
 
-The cost is the CPU time of all nodes, user and system, for each answered request. It includes what
-follows the answer, such as the third copy.
-
-The speed of a machine drifts by a quarter within minutes. So loads that are compared take short
-turns, and each pair of turns gives a ratio.
+The cost is the user and system time of all nodes, including work after the response, such as the
+third replica. Machine speed drifts by a quarter within minutes, so compared loads alternate in
+short runs, and each pair of runs yields a ratio.
 """
 
 from __future__ import annotations

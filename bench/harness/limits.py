@@ -1,7 +1,6 @@
-"""Limits the memory of a process and the reads from its disk, with Linux's cgroups. It needs root.
+"""Limits a process's memory and disk reads with cgroups (v1 or v2). Requires root.
 
-Both versions of cgroups are supported. With a memory limit, the pages of files that the process
-reads count too. So it can keep only a part of a large store in memory.
+The memory limit includes the page cache, so only part of a large store stays cached.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A receiver of webhooks that remembers the last state of each file.
+"""A webhook receiver that tracks the latest state of each file.
 
     python -m bench.harness.receiver PORT
 
-It refuses every third request to `/flaky`, and only counts those to `/`. A GET returns the ETags of
-the files that are there by key, and the counts.
+It rejects every third request to `/flaky`, and only counts requests to `/`. GET returns the counts
+and the ETag of each existing file.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Everyday jobs for any store that speaks S3. Each PUT has new bytes, because this store keeps
-equal content only once."""
+"""Common workloads for any S3 store. Each PUT has unique content, to defeat deduplication."""
 
 from __future__ import annotations
 

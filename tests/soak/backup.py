@@ -1,7 +1,7 @@
-"""Checks that three new nodes answer as the five did whose backup they were filled from.
+"""Checks that a backup of five nodes, restored to three, returns the same responses.
 
-The backup is made while clients write and delete, and while a node is killed. The first run of each
-command is killed too. Then each old key asks the new cluster, which has another secret.
+The backup runs during writes, deletes and a node crash, and the first run of each command is
+killed. Every old access key is then tested against the new cluster, which has a different secret.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ def check(folder: Path, part_bytes: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--part-mib", type=int, default=5, help="size of the files in parts")
+    parser.add_argument("--part-mib", type=int, default=5, help="size of multipart uploads")
     arguments = parser.parse_args()
     with scratch_folder() as folder:
         check(folder / "backup", arguments.part_mib * MIB + 1)

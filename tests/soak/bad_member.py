@@ -1,11 +1,11 @@
-"""Checks that changes of buckets and keys are quick while one of three members is bad.
+"""Checks that bucket and access key changes stay fast while one of three members is faulty.
 
-It needs root and nftables, and runs in a network and mount namespace of its own. The nodes have the
-profile lan. Right after each fault begins, and again five seconds later, a bucket is made, changed
-and deleted, and a key is made and revoked, through the other two nodes.
+Requires root and nftables, and runs in its own network and mount namespace, with the profile lan.
+Right after each fault starts, and five seconds later, the healthy nodes create, change and delete a
+bucket, and create and revoke a key.
 
-The bad member has known a second bucket and key before. These are deleted and revoked too, and the
-member must not serve them any more. The exit status is 1 if it does, or if a change takes over 2 s.
+A bucket and a key that the faulty member already knew are also deleted. The exit status is 1 if it
+still serves them, or if a change takes over 2 s.
 """
 
 from __future__ import annotations

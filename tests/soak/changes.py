@@ -389,8 +389,8 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--rate", type=float, default=400.0, help="requests a second, all clients")
     parser.add_argument("--quiet", type=float, default=15.0, help="seconds of load before a change")
-    parser.add_argument("--wait", type=float, default=1800.0, help="longest for one change, s")
-    parser.add_argument("--settle", type=float, default=300.0, help="longest for cleanup, s")
+    parser.add_argument("--wait", type=float, default=1800.0, help="timeout per change, seconds")
+    parser.add_argument("--settle", type=float, default=300.0, help="cleanup timeout, seconds")
     arguments = parser.parse_args()
     with scratch_folder() as folder:
         text, wrong = run(folder, arguments)

@@ -1,13 +1,10 @@
-"""Checks the erasure code 4+2 on six real nodes.
+"""Checks 4+2 erasure coding on six real nodes. By default, both parts run.
 
-There are two parts. Without a name, both run:
-
-- figures: The same files are read and repaired with full copies, and then with the code. It gives
-  the room, the CPU of reads, and the speed at which a replaced disk fills. Then two disks are
-  replaced at once. Reads and writes must succeed while two other nodes are dead.
-- kills: Clients write large files and check each read, while one node after another gets `kill -9`.
-  Meanwhile a disk is replaced, and a node joins and leaves. Nothing may be lost, and after all
-  files are deleted, no chunk may be left.
+- figures: compares replication and erasure coding in storage use, read CPU time and disk recovery
+  speed, then replaces two disks at once. Reads and writes must succeed with two other nodes down.
+- kills: clients write and verify large files while nodes are killed in turn, a disk is replaced,
+  and a node joins and leaves. No data may be lost, and no chunk may remain after deleting all
+  files.
 """
 
 from __future__ import annotations

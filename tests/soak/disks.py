@@ -1,9 +1,9 @@
-"""Checks three nodes with three disks each, of 1, 2 and 4 GiB, while disks hang and fail.
+"""Checks three nodes with disks of 1, 2 and 4 GiB each, while disks hang and fail.
 
-The disks are ext4 in sparse files, so this needs root. The room must be at least 0.9 of their sum
-divided by the copies. Clients check every answer, and never try again. Meanwhile one disk hangs
-until all nodes name it. Another one fails, is named, and is replaced. A third one is removed. The
-exit status is 1 if a request failed, or if the pulled or the removed disk's folder is not empty.
+Requires root, for ext4 in sparse files. Capacity must be at least 0.9 of the raw size divided by
+the replication factor. Clients verify every response and never retry. One disk hangs until all
+nodes report it, another fails and is replaced, and a third is removed. The exit status is 1 if a
+request fails, or if the failed or removed disk's directory is not empty.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Checks how a cluster grows and shrinks while clients keep it as busy as they can.
+"""Checks a join and a decommission under saturating load.
 
-Three nodes on loopback hold objects of 4 KiB in a strict bucket. Clients store new objects, each
-the next one as soon as the last is answered. Meanwhile a fourth node joins, and then one of the
-first three leaves. The script measures how long each change takes, how long clients wait before and
-during it, and how exact the forecast `seconds_left` in GET /v1/cluster was. Every answer is
-checked, and in the end every object is read again. The exit status is 1 if an answer was wrong, or
-if a change took too long or slowed down clients too much.
+Closed-loop clients write 4 KiB objects to a strict-quorum bucket on three nodes. A fourth node
+joins, then one of the first three leaves. Reports each change's duration, latency before and during
+it, and the accuracy of `seconds_left` in GET /v1/cluster. Every response is verified, and all
+objects are reread at the end. The exit status is 1 after a wrong response, or if a change takes too
+long or slows clients too much.
 """
 
 from __future__ import annotations
@@ -213,10 +212,8 @@ def main() -> None:
     parser.add_argument("--objects", type=int, default=20_000)
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--quiet", type=float, default=15.0, help="seconds of load before a change")
-    parser.add_argument("--wait", type=float, default=300.0, help="longest for one change, s")
-    parser.add_argument(
-        "--unverified", action="store_true", help="do not read all again at the end"
-    )
+    parser.add_argument("--wait", type=float, default=300.0, help="timeout per change, seconds")
+    parser.add_argument("--unverified", action="store_true", help="skip the final verification")
     arguments = parser.parse_args()
     with scratch_folder() as folder:
         text, wrong = run(folder, arguments)

@@ -35,7 +35,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--writes", type=int, default=10_000)
     parser.add_argument(
-        "--store", metavar="URL", help="an S3 store on 127.0.0.1 that needs no key, as other side"
+        "--store", metavar="URL", help="an S3 store on 127.0.0.1 that needs no key, as the target"
     )
     arguments = parser.parse_args()
     with running_cluster(s3=True) as cluster:

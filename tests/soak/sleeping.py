@@ -1,15 +1,14 @@
-"""Freezes, kills and cuts off real nodes, and checks that every request takes effect once.
+"""Pauses, kills and partitions real nodes, and checks that no request takes effect twice.
 
-A few clients store, delete, read and list the same few files through all nodes, over `/v1`, the
-form API and S3. They often give up early and go on through another node, and repeat some requests
-with an `Idempotency-Key`. Others delete whole buckets and make them again at once.
+Clients write, delete, read and list a few shared files through `/v1`, the form API and S3. They
+often time out early and switch nodes, retrying some requests with an `Idempotency-Key`. Others
+delete and immediately recreate buckets.
 
-Meanwhile nodes stand still for up to 30 s, are killed, and have their connections held back by a
-relay. With `--ring`, nodes also leave, and others join. In the end all faults are over, and every
-file is read and listed through every node.
+Nodes are paused for up to 30 s, killed, or have their traffic delayed by a relay. With `--ring`,
+nodes also leave and join. After healing, every file is read and listed through every node.
 
-`tests/soak/harness/answers.py` has the rules by which each answer is judged. The exit status is 1
-if an answer was wrong. Then the whole history of the file is printed too.
+Responses are checked by `tests/soak/harness/answers.py`. A violation prints the file's history, and
+sets exit status 1.
 """
 
 from __future__ import annotations
@@ -442,7 +441,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=300.0, help="how long the faults last")
     parser.add_argument("--nodes", type=int, default=4)
     parser.add_argument("--ring", action="store_true", help="let nodes leave and join as well")
-    parser.add_argument("--seed", type=int, default=1, help="draws other faults and requests")
+    parser.add_argument("--seed", type=int, default=1, help="random seed")
     parser.add_argument("--folder", type=Path, help="an empty folder that keeps data and logs")
     given = parser.parse_args()
     with scratch_folder() as made:

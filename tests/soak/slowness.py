@@ -1,8 +1,8 @@
-"""Checks that a slow node is named within a minute, and that a healthy, busy cluster names none.
+"""Checks that a slow node is reported within a minute, without false positives under load.
 
-Clients write and read small and large files through three nodes all the time. First nothing else
-happens. Then one node is paused for three quarters of each period. The exit status is 1 if a
-healthy node is named, if the paused one is not named in time, or if a firewall is blamed.
+Clients continuously write and read through three nodes. After a healthy phase, one node is paused
+for three quarters of each period. The exit status is 1 if a healthy node is reported, the slow one
+is not reported in time, or a firewall is blamed.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def check_paused(nodes: Sequence[Process], period_s: float) -> None:
 
 def main() -> None:
     parser = make_parser(__doc__)
-    parser.add_argument("--minutes", type=float, default=15.0, help="of the healthy cluster")
+    parser.add_argument("--minutes", type=float, default=15.0, help="length of the healthy phase")
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--periods", type=float, nargs="*", default=[0.1, 0.4, 4.0], help="seconds")
     options = parser.parse_args()
