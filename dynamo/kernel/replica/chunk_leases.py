@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import Any
 
@@ -28,8 +29,8 @@ SECONDS_MAX = 3600.0
 UPLOADING_S = 0.5
 """Seconds after its last chunk for which an upload counts as active."""
 
-CHUNKS_AT_ONCE = 1000
-"""Chunks that are looked for between two commits. A large file has hundreds of thousands."""
+SUSPECTS_MAX = 3
+"""Recently freed chunks that a lease checks, in addition to its first chunks."""
 
 
 @attrs.define(eq=False)
@@ -60,12 +61,24 @@ class ChunkKeeper:
         until = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
         self.records.free(self.records.uses.renew_reader(op.reader, op.digests, until))
         self._schedule_expiry()
-        missing: list[bytes] = []
-        for at in range(0, len(op.digests), CHUNKS_AT_ONCE):
-            look = partial(self.records.missing_chunks, op.digests[at : at + CHUNKS_AT_ONCE])
-            # This runs after chunks that are being freed now, so that all it finds here will stay.
-            missing += await self.records.committer.between_commits(look)
-        return ChunksReply(tuple(missing))
+        if not (checked := self._select_checks(op)):
+            return ChunksReply(())
+        records = self.records
+        if any(digest in group for group in records.removing for digest in checked):
+            # A deletion in progress may not have seen the pin, so wait for its outcome.
+            await records.committer.between_commits(lambda: None)
+        return ChunksReply(await records.preloader.call(partial(records.missing_chunks, checked)))
+
+    def _select_checks(self, op: ChunksKeep) -> tuple[bytes, ...]:
+        """Return the chunks to look up, which reveal a file that was freed just before its lease.
+
+        An overwrite may share the first chunks, so recently freed ones are checked too.
+        """
+        first, rest = op.digests[: op.checks], op.digests[op.checks :]
+        if not (first and rest):
+            return first
+        freed = set(self.records.recently_removed)
+        return (*first, *islice(filter(freed.__contains__, rest), SUSPECTS_MAX))
 
     def _schedule_expiry(self) -> None:
         if self.records.uses.may_expire and self._timer is None:

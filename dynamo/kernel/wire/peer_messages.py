@@ -405,6 +405,9 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     seconds: float
     """Duration of the lease."""
 
+    checks: int = 10
+    """How many leading chunks to look up and report if missing. Before 0.5.0, all are."""
+
 
 class InspectReply(PeerReply, frozen=True, tag=8):
     owned: Record

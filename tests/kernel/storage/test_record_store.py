@@ -178,19 +178,18 @@ def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None
     assert events == []
 
 
-def test_writes_do_not_wait_until_all_chunks_of_a_large_download_were_looked_for() -> None:
+def test_a_lease_pins_all_chunks_but_checks_only_the_first_and_the_recently_freed() -> None:
     thread = Steps()
     records = build_records(MemoryEngine(), MemoryChunks(), thread)
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
     keep = ChunkKeeper(records, Clock()).handlers()[ChunksKeep]
-    kept = keep(ChunksKeep("reader", digests, 1.0))
-    written = records.merge(BUCKET_ID, b"k", record("1"))
-    while not written.called:
-        thread.step()
+    records.free([digests[9000]])
+    kept = keep(ChunksKeep("reader", digests, 1.0, checks=5))
     assert not kept.called
     while thread.waiting:
         thread.step()
-    assert now(kept) == ChunksReply(digests)
+    assert now(kept) == ChunksReply((*digests[:5], digests[9000]))
+    assert all(map(records.uses.is_read, digests))
 
 
 def test_a_delete_of_an_unknown_key_stores_no_row_and_no_hint() -> None:

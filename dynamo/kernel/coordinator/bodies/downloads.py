@@ -37,6 +37,9 @@ RENEW_S = 100.0
 PATIENCE_S = 1.0
 """Seconds that acquiring a lease waits for unresponsive nodes."""
 
+CHECKS_MAX = 60
+"""Chunk look-ups before the first byte, on all nodes together. Each may cost a disk seek."""
+
 
 class ChunkLease:
     """Pins one download's chunks on the nodes in `keepers`.
@@ -65,13 +68,15 @@ class ChunkLease:
         self.read = 0
 
     async def acquire(self) -> list[bytes]:
-        """Pin the chunks, and return those found missing on all nodes."""
+        """Pin all chunks, check the first few, and return those found missing on all nodes."""
         self._pieces = pieces = await self._origin.find_pieces(self._digests)
         if not self._keepers:
             return list(self._digests)
         self._lacking = set(self._digests).difference(pieces).union(*pieces.values())
         self._timer = self._clock.callLater(RENEW_S, self._renew)
-        for asked in self._send(self._digests, KEEP_S):
+        # The result decides whether a single chunk may be evicted from memory, so check it fully.
+        checks = CHECKS_MAX // (len(self._keepers) if len(self._digests) > 1 else 1)
+        for asked in self._send(self._digests, KEEP_S, checks):
             asked.addBoth(self._answered)
         self._acquired.addTimeout(PATIENCE_S, self._clock, lambda result, seconds: None)
         await self._acquired
@@ -87,9 +92,11 @@ class ChunkLease:
                 asked.addErrback(lambda _: None)  # The lease expires anyway.
         self._keepers = ()  # A concurrent `acquire` must not pin anything.
 
-    def _send(self, digests: Sequence[bytes], seconds: float) -> list[Deferred[Any]]:
+    def _send(
+        self, digests: Sequence[bytes], seconds: float, checks: int = 0
+    ) -> list[Deferred[Any]]:
         pieces = [piece for d, its in self._pieces.items() if d in digests for piece in its]
-        op = ChunksKeep(self._reader, (*digests, *pieces), seconds)
+        op = ChunksKeep(self._reader, (*digests, *pieces), seconds, checks)
         return [keeper.call(op) for keeper in self._keepers]
 
     def _answered(self, reply: Any) -> None:

@@ -6,6 +6,7 @@ Their Deferreds fire when the data is on disk, and the node's memory agrees with
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
@@ -112,6 +113,9 @@ class RecordStore(RecordReader):
 
     removing: list[Sequence[bytes]] = attrs.field(factory=list, init=False)
     """The groups of chunks that may be leaving the disk at this very moment."""
+
+    recently_removed: deque[bytes] = attrs.field(factory=lambda: deque(maxlen=4096), init=False)
+    """The last chunks in `removing`. Those still referenced or pinned were not deleted."""
 
     _spent_epoch: int = attrs.field(default=0, init=False)
     """An actor epoch in which this node may have sent a dot that its disk has not taken, or 0."""
@@ -336,6 +340,7 @@ class RecordStore(RecordReader):
     async def remove_chunks(self, digests: Sequence[bytes], remove: Callable[[], T]) -> T:
         """Run a call between two commits that may take these chunks off the disk."""
         self.removing.append(digests)
+        self.recently_removed.extend(digests)
         try:
             return await self.committer.between_commits(remove)
         finally:
