@@ -349,7 +349,12 @@ class _Draft:
         ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
         if not (own := on_host(members, self._node)):
             raise Refused("change_under_way", f"{self._node} is not in the ring, or leaves it.")
-        first = RingMember(self._node, own[0].zone, own[0].weight)
+        first = RingMember(
+            self._node,
+            own[0].zone,
+            own[0].weight,
+            balances_fragments=self._layout.balances_fragments,
+        )
         wanted = members_with_disks(first, self._listed.disks, own, lambda disk: True)
         before, after = (
             ring if each == ring.members else Ring(each, ring.partitions, ring.copies)

@@ -18,6 +18,7 @@ from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import (
+    BALANCED_FRAGMENTS,
     DISK_SIZES,
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
@@ -71,6 +72,8 @@ class ProtocolVersions:
         """The minimum protocol version, raised while the ring has multi-process or multi-disk
         hosts."""
         layout = self._layouts.layout
+        if layout.balances_fragments:
+            return max(self._raised, BALANCED_FRAGMENTS)
         for_processes = HOSTS_AND_FEEDS if layout.has_further_members else UNKNOWN
         return max(self._raised, DISK_SIZES if layout.has_disks else for_processes)
 
@@ -154,6 +157,11 @@ class ProtocolVersions:
             return (
                 f"{runs}, which would free the data of deleted and undeleted buckets; upgrade it "
                 f"to release {my_release}, or purge those buckets first"
+            )
+        if newest < self._needed and self._layouts.layout.balances_fragments:
+            return (
+                f"{runs}, which cannot compute the placement of a cluster that was created with "
+                f"several disks by a later release; upgrade it to release {my_release}"
             )
         if newest < self._needed and self._layouts.layout.has_disks:
             return (

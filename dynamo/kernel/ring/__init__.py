@@ -2,6 +2,7 @@
 
 ring              maps keys to partitions, and partitions to members; start here
 placement         chooses each partition's owners, using `rendezvous` and `capacity`
+fragment_ranks    balances the further positions that erasure coding uses
 disk_shares       divides a host's partitions among its disks
 preference_list   selects the nodes for a request, given which are healthy
 recovery          tracks anti-entropy and recovery progress per partition

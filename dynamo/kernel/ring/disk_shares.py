@@ -10,7 +10,9 @@ import hashlib
 import struct
 from collections.abc import Collection, Sequence
 from functools import lru_cache
+from itertools import accumulate, pairwise
 from math import fsum
+from operator import sub
 
 from dynamo.kernel.hosts import PROCESSES_MAX, divide_partitions
 
@@ -26,24 +28,26 @@ def weigh_hosts(weights: Sequence[float], sizes: Sequence[int]) -> list[float]:
 
 
 def divide_by_size(
-    partitions: int, owned: Collection[int], disks: Sequence[tuple[int, int]]
+    partitions: int, tiers: Sequence[Collection[int]], disks: Sequence[tuple[int, int]]
 ) -> list[int]:
-    """Return for each partition the position of its disk. `disks` has their sizes and places.
+    """Return the index in `disks`, which lists (size, slot) pairs, for each partition.
 
-    The partitions that the host has `owned` are divided by size, and so are the others, for which
-    it is a fallback. A disk of the size 0 gets none.
+    `tiers` has the partitions that the host owns, and optionally those of each further rank. The
+    disks are balanced for every prefix of `tiers`, and separately for the remaining partitions.
     """
     chosen = [-1] * partitions
     sizes = [size for size, _ in disks]
-    for group in (owned, [p for p in range(partitions) if p not in owned]):
-        quotas = _apportion(len(group), sizes)
+    totals = [_apportion(count, sizes) for count in accumulate(map(len, tiers), initial=0)]
+    added = [list(map(sub, after, before)) for before, after in pairwise(totals)]
+    rest = set(range(partitions)).difference(*tiers)
+    for group, quotas in zip([*tiers, rest], [*added, _apportion(len(rest), sizes)], strict=True):
         bids: list[tuple[float, int, int]] = []
         for disk, (size, place) in enumerate(disks):
             if size:
                 scores = _scores(partitions, place)[0]
                 bids += [(scores[partition] / size, partition, disk) for partition in group]
         for _, partition, disk in sorted(bids):
-            if chosen[partition] < 0 and quotas[disk]:
+            if chosen[partition] < 0 and quotas[disk] > 0:
                 chosen[partition] = disk
                 quotas[disk] -= 1
     return chosen

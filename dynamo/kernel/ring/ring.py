@@ -22,14 +22,12 @@ import msgspec
 from dynamo.bounds import BoundedMap
 from dynamo.kernel.hosts import PROCESSES_MAX, by_host, divide_partitions, host_of
 from dynamo.kernel.ring.disk_shares import divide_by_size, weigh_hosts
+from dynamo.kernel.ring.fragment_ranks import WIDTH_MAX, alternate_zones, balance_ranks
 from dynamo.kernel.ring.placement import place_partitions
 
 PARTITIONS_MAX = 2**20
 """Largest number of partitions that a ring can have. The configuration allows fewer
 (`dynamo.config.validation`)."""
-
-_FORMAT = 1
-"""Part of `Ring.version`. Increment it if the placement algorithm changes its results."""
 
 _CACHED_NAMES_MAX = 2_000_000
 """The limit on the total length of a ring's cached rankings."""
@@ -53,6 +51,10 @@ class RingMember(msgspec.Struct, frozen=True, array_like=True):
 
     place: int = 0
     """The disk slot, which selects the disk's partitions. A replacement disk inherits it."""
+
+    balances_fragments: bool = False
+    """If any member sets this, the ring also balances fragments (`fragment_ranks`). It is set on
+    the multi-disk hosts of clusters that were bootstrapped with disks by 0.5.0 or later."""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -94,6 +96,12 @@ class Ring:
         self._sizes = [sum(self._by_name[n].size for n in ns) for ns in self._by_host.values()]
         weights = weigh_hosts([float(member.weight) for member in firsts], self._sizes)
         self._placed = place_partitions(self.hosts, self._zones, weights, partitions, copies)
+        self._leading = self._placed.owners
+        """The hosts in the balanced positions of each partition's ranking."""
+        if any(member.balances_fragments for member in self.members):
+            rankings = [self._rank_hosts(p) for p in range(partitions)]
+            balance_ranks(rankings, self._zones, weights, copies)
+            self._leading = [tuple(ranking[: max(WIDTH_MAX, copies)]) for ranking in rankings]
         self._processes = list(self._divide_hosts())
         """For each host its members, and the index of the member for each partition."""
         self._owners = [self._members_for(p, hosts) for p, hosts in enumerate(self._placed.owners)]
@@ -123,7 +131,7 @@ class Ring:
         """
         ranking = self._rankings.touch(partition)
         if ranking is None:
-            ranking = self._owners[partition] + self._fallbacks(partition)
+            ranking = self._members_for(partition, self._rank_hosts(partition))
             self._rankings[partition] = ranking
         return ranking
 
@@ -166,9 +174,12 @@ class Ring:
         divide_equally = cache(partial(divide_partitions, self.partitions))
         for number, names in enumerate(self._by_host.values()):
             if self._sizes[number]:
-                owned = {p for p, hosts in enumerate(self._placed.owners) if number in hosts}
+                tiers: list[list[int]] = [[] for _ in range(WIDTH_MAX)]
+                for partition, hosts in enumerate(self._leading):
+                    if number in hosts:
+                        tiers[max(hosts.index(number) + 1 - self.copies, 0)].append(partition)
                 disks = [(self._by_name[name].size, self._by_name[name].place) for name in names]
-                yield names, divide_by_size(self.partitions, owned, disks)
+                yield names, divide_by_size(self.partitions, tiers, disks)
             else:
                 yield names, divide_equally(len(names))
 
@@ -177,30 +188,22 @@ class Ring:
         chosen = map(self._processes.__getitem__, hosts)
         return tuple([names[indexes[partition]] for names, indexes in chosen])
 
-    def _fallbacks(self, partition: int) -> tuple[str, ...]:
-        owners = self._placed.owners[partition]
-        if len(owners) == len(self.hosts):
-            return ()
+    def _rank_hosts(self, partition: int) -> list[int]:
+        leading = self._leading[partition]
+        if len(leading) == len(self.hosts):
+            return list(leading)
         ranked = self._placed.rankings[partition]
-        waiting = [node for node in ranked if node not in owners]
+        waiting = [node for node in ranked if node not in leading]
         if len(ranked) < len(self.hosts):
             # Rankings are truncated in large rings. Order the other hosts by a plain hash.
-            known = {*ranked, *owners}
+            known = {*ranked, *leading}
             key = partition.to_bytes(4, "big")
             rest = [n for n in range(len(self.hosts)) if n not in known]
             rest.sort(
                 key=lambda n: blake2b(self.hosts[n].encode(), digest_size=8, key=key).digest()
             )
             waiting += rest
-        counts = Counter(self._zones[node] for node in owners)
-        rounds: list[tuple[int, int, int]] = []
-        for index, node in enumerate(waiting):
-            zone = self._zones[node]
-            rounds.append((counts[zone], index, node))
-            counts[zone] += 1
-        # Prefer zones with fewer replicas, then higher-ranked hosts.
-        rounds.sort()
-        return self._members_for(partition, [node for _, _, node in rounds])
+        return [*leading, *alternate_zones(leading, waiting, self._zones)]
 
 
 @lru_cache(maxsize=POSITIONS_KEPT)
@@ -218,5 +221,6 @@ def _digest(members: tuple[RingMember, ...], partitions: int, copies: int) -> st
     plain = [
         (m.name, m.zone, float(m.weight), m.size, m.place)[: 5 if m.size else 3] for m in members
     ]
-    text = msgspec.msgpack.encode((_FORMAT, partitions, copies, plain))
+    algorithm = 2 if any(member.balances_fragments for member in members) else 1
+    text = msgspec.msgpack.encode((algorithm, partitions, copies, plain))
     return blake2b(text, digest_size=8).hexdigest()

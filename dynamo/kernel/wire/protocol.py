@@ -60,6 +60,9 @@ FULL_CLUSTERS = REDUNDANCY_REPORTS
 RETAINED_BUCKETS = REDUNDANCY_REPORTS
 """Members retain the data of a deleted bucket until it is purged or undeleted."""
 
+BALANCED_FRAGMENTS = REDUNDANCY_REPORTS
+"""A ring may balance its hosts and disks for erasure-coded fragments."""
+
 SPEAKS = (FORWARDED_WRITES, REDUNDANCY_REPORTS)
 """The oldest and newest protocol version that this release supports."""
 

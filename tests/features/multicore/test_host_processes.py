@@ -10,9 +10,16 @@ from dynamo.kernel.hosts import host_of, member_name
 from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.storage.state.store_format import BARRIER, SIZED_MEMBERS, USUAL, format_of
+from dynamo.kernel.storage.state.store_format import (
+    BARRIER,
+    PLACEMENT_BARRIER,
+    SIZED_MEMBERS,
+    USUAL,
+    format_of,
+)
 from dynamo.kernel.wire.protocol import (
     CONDITIONAL_WRITES,
+    DISK_SIZES,
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,
     SPEAKS,
@@ -210,7 +217,24 @@ def test_sizes_wait_for_release_0_3_0_to_go_and_then_keep_it_out() -> None:
     upgraded = cluster.start("n2", "n1")
     cluster.until(lambda: upgraded.view.ring.members[0].size == 1000, "n1 has its size")
     assert format_of(upgraded.engine.view()) == SIZED_MEMBERS
+    assert not upgraded.view.layout.balances_fragments
     older = cluster.start("n3", "n1", speaks=before)
     cluster.pass_time(10)
     assert upgraded.view.protocol.is_refused("n3")
+    assert not older.view.joined
+
+
+def test_a_cluster_created_with_disks_balances_fragments_and_keeps_release_0_4_0_out() -> None:
+    cluster = GossipCluster(1)
+    for name, seed in (("n1", "n2"), ("n2", "n1"), ("n3", "n1")):
+        node = cluster.start(name, seed)
+        node.kernel.env.disks.listed = (HostDisk(0, 1000, 0),)
+        if name == "n2":
+            settle(cluster, "n1", "n2")
+    settle(cluster, "n1", "n2", "n3")
+    assert all(member.balances_fragments for member in node.view.ring.members)
+    assert node.engine.view().get("meta", PLACEMENT_BARRIER) is not None
+    older = cluster.start("n4", "n1", speaks=(FORWARDED_WRITES, DISK_SIZES))
+    cluster.pass_time(10)
+    assert node.view.protocol.is_refused("n4")
     assert not older.view.joined

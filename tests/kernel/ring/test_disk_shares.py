@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from random import Random
+from zlib import crc32
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -72,3 +75,40 @@ def test_every_release_computes_these_owners() -> None:
     ring = Ring(host("n1", (0, 1, 2, 4)), 16, 3)
     assert "".join(ring.owners(p, 1)[0][-1] for p in range(16)) == "4434443333444422"
     assert ring.version != Ring(host("n1", (0, 1, 2, 5)), 16, 3).version
+
+
+def balanced(members: Sequence[RingMember], partitions: int = Q) -> Ring:
+    return Ring([replace(m, balances_fragments=True) for m in members], partitions, 3)
+
+
+@pytest.mark.parametrize("prefix", ["n", "store-"])
+def test_fragments_fill_twelve_hosts_with_eight_disks_evenly(prefix: str) -> None:
+    ring = balanced([m for n in range(12) for m in host(f"{prefix}{n}", [0] + [16] * 8)], 1024)
+    for width in (4, 6, 10):
+        held = Counter(name for p in range(1024) for name in ring.owners(p, width))
+        assert held.total() / 96 >= 0.95 * max(held.values())
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_balancing_fragments_keeps_the_owners_and_the_spread_over_zones(seed: int) -> None:
+    rng = Random(seed)
+    zones = {f"n{n}": rng.choice("abcd") for n in range(1 + 4 * seed)}
+    sizes = {name: [0, *rng.choices(range(1, 9), k=3)] for name in zones}
+    members = {m.name: replace(m, zone=zones[n]) for n in zones for m in host(n, sizes[n])}
+    rings = Ring(members.values(), 64, 3), balanced(list(members.values()), 64)
+    for partition in range(64):
+        old, new = (ring.ranking(partition) for ring in rings)
+        assert old[:3] == new[:3]
+        assert sorted(name.rpartition("/")[0] for name in new) == sorted(zones)
+        for width in range(len(zones)):
+            spreads = [Counter(members[name].zone for name in each[:width]) for each in (old, new)]
+            assert sorted(spreads[0].values()) == sorted(spreads[1].values())
+
+
+def test_every_release_computes_these_fragment_holders() -> None:
+    members = [replace(m, zone=f"z{n % 3}") for n in range(20) for m in host(f"n{n}", (0, 1, 2))]
+    found = [
+        (ring.version, crc32(repr([ring.ranking(p) for p in range(Q)]).encode()))
+        for ring in (Ring(members, Q, 3), balanced(members))
+    ]
+    assert found == [("27affa962914eaad", 1577197122), ("4d92be92334ffa4d", 3539109243)]

@@ -23,7 +23,7 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_with_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.wire.protocol import DISK_SIZES, HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_names
 
 GATHER_S = 15.0
@@ -190,6 +190,9 @@ class HostMembers:
 
         disks, present = self._disks_of(first.name), on_host(layout.next_members, first.name)
         absent = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
+        # The placement algorithm is chosen at bootstrap, because changing it would move data.
+        is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))
+        first = replace(first, balances_fragments=is_new or layout.balances_fragments)
         return members_with_disks(first, disks, present, is_ready), absent
 
     def _is_ready(self, layout: Layout, name: str) -> bool:

@@ -225,7 +225,7 @@ def why_not(
 def _changed(member: RingMember, change: RingChange) -> RingMember:
     zone = member.zone if change.zone is None else change.zone
     weight = member.weight if change.weight is None else change.weight
-    return RingMember(member.name, zone, weight, member.size, member.place)
+    return msgspec.structs.replace(member, zone=zone, weight=weight)
 
 
 def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused | None:

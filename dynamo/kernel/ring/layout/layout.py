@@ -134,6 +134,11 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """True if a member has a size. Releases before 0.4.0 would compute other owners."""
         return any(member.size for member in (*self.members, *self.second_members))
 
+    @cached_property
+    def balances_fragments(self) -> bool:
+        """True if a ring balances fragments. Releases before 0.5.0 would compute other holders."""
+        return any(member.balances_fragments for member in (*self.members, *self.second_members))
+
     def continues(self, earlier: Layout) -> bool:
         """Return True if this layout descends from `earlier`.
 

@@ -146,6 +146,8 @@ def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> No
                 write_fact(txn, row, bytes(META.unseal(row, data)))
     actor_epochs.start_actor_epoch(txn, given.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
+    if store_format.PLACEMENT_BARRIER in found:
+        txn.put("meta", store_format.PLACEMENT_BARRIER, ROW_FORMAT)
     if layout is not None and not given.is_alone:
         write_fact(txn, node_state.REFILL, ROW_FORMAT)
         layout_store.note_forgot(txn, LAYOUT.decode(layout).version + 1)

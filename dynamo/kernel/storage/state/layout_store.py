@@ -21,7 +21,12 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
-from dynamo.kernel.storage.state.store_format import BARRIER, SIZED_MEMBERS, raise_format
+from dynamo.kernel.storage.state.store_format import (
+    BARRIER,
+    PLACEMENT_BARRIER,
+    SIZED_MEMBERS,
+    raise_format,
+)
 
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"
@@ -79,6 +84,8 @@ class LayoutStore:
                 txn.put("meta", BARRIER, ROW_FORMAT)
             elif before.has_further_members:
                 txn.delete("meta", BARRIER)
+            if layout.balances_fragments:
+                txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
             if layout.has_disks:
                 raise_format(txn, SIZED_MEMBERS)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))

@@ -52,7 +52,10 @@ buckets."""
 RETAINING = b"retaining:"
 """Prefix of the `meta` keys that list the buckets requiring `RETENTION_BARRIER`."""
 
-_BARRIERS = (BARRIER, RETENTION_BARRIER)
+PLACEMENT_BARRIER = b"format 009"
+"""A downgrade barrier for releases before 0.5.0, which ignore `Layout.balances_fragments`."""
+
+_BARRIERS = (BARRIER, RETENTION_BARRIER, PLACEMENT_BARRIER)
 _REMEMBERED = "store format"
 
 

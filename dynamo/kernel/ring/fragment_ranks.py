@@ -1,0 +1,59 @@
+"""Balances the first fallback positions of all partitions, which hold erasure-coded fragments.
+
+A k+m scheme uses the first k+m hosts of a ranking, but `placement` caps only the load of the
+owners. Rings with `RingMember.balances_fragments` also cap the load for each greater width.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from math import ceil
+
+from dynamo.kernel.ring.capacity import spread_over_zones, target_copies
+
+WIDTH_MAX = 18
+"""The number of balanced positions, enough for 16+2. Stored data depends on it, as on `CAP`."""
+
+CAP = 1.02
+"""The maximum ratio of a host's load to its share. A tighter cap moves more data in a change."""
+
+
+def balance_ranks(
+    rankings: Sequence[list[int]], zones: Sequence[str], weights: Sequence[float], copies: int
+) -> None:
+    """Reorder the hosts after the first `copies` in each partition's ranking, in place.
+
+    At each position, a host above its cap yields to the next host below its cap, provided that the
+    zones stay evenly used.
+    """
+    load = Counter(host for ranking in rankings for host in ranking[:copies])
+    for rank in range(copies, min(WIDTH_MAX, len(zones))):
+        spread = spread_over_zones(zones, rank + 1)
+        shares = target_copies(weights, spread, len(rankings), rank + 1)
+        caps = [ceil(CAP * share) for share in shares]
+        load.update(ranking[rank] for ranking in rankings)
+        for ranking in rankings:
+            host = ranking[rank]
+            if load[host] <= caps[host]:
+                continue
+            used = Counter(zones[each] for each in ranking[:rank])
+            for at, other in enumerate(ranking[rank:], rank):
+                if load[other] < caps[other] and used[zones[other]] == used[zones[host]]:
+                    ranking.insert(rank, ranking.pop(at))
+                    ranking[rank + 1 :] = alternate_zones(
+                        ranking[: rank + 1], ranking[rank + 1 :], zones
+                    )
+                    load.update({other: 1, host: -1})
+                    break
+
+
+def alternate_zones(
+    chosen: Sequence[int], candidates: Sequence[int], zones: Sequence[str]
+) -> list[int]:
+    """Order the hosts that follow `chosen`: least used zone first, otherwise as given."""
+    used, rounds = Counter(zones[host] for host in chosen), {}
+    for host in candidates:
+        rounds[host] = used[zones[host]]
+        used[zones[host]] += 1
+    return sorted(candidates, key=rounds.__getitem__)
