@@ -81,8 +81,7 @@ class FileExpiry:
                 done.add(change[0].id)
                 await self._carry_out(found, *change, client_left)
             except (NoSuchBucket, NotReady):
-                # After `NotReady` this process was stopped. The next look through the bucket
-                # decides.
+                # After `NotReady`, this process was paused. The next scan decides again.
                 return
 
     async def _carry_out(

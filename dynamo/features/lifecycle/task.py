@@ -1,24 +1,28 @@
-"""Finds files and uploads whose time is over, and has them deleted.
+"""Scans this node's records for expired files and incomplete uploads.
 
-There is no leader. For each file, the first healthy one of its owners is responsible. It looks at
-its own disk for files that the rules of their bucket concern now. Only for those it asks the other
-owners (`dynamo.features.lifecycle.expiry`). If two nodes both feel responsible for a file,
-both ask, and nothing worse happens.
+Each file is handled by its first healthy owner, which passes candidates to
+`dynamo.features.lifecycle.expiry`. It is harmless if two nodes handle the same file.
 
-Each bucket with rules is looked through several times a day. In other buckets only the list of
-unfinished uploads is, because these end without a rule too.
+A scan reads only the prefixes of enabled rules, and the list of incomplete uploads, which expire
+even without a rule. It runs after midnight UTC, when expirations fall due, and when the rules
+change. A scan that takes several steps stores its cursor.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable
+from functools import partial
+from itertools import chain, islice
 
 import attrs
 
 from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import AuditLog
+from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_digest, write_cursor
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.rules import (
+    DAY_MS,
     LIFECYCLE,
     FileReview,
     LifecycleRule,
@@ -30,11 +34,15 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
-LOOKS_A_DAY = 10
-"""Number of times that a bucket is looked through in a day."""
+RETRIES_A_DAY = 10
+"""Scans per day after a failure, for scans of a single step, and with the short days of tests."""
+
+STORE_MS = 30_000
+"""Milliseconds between two writes of a running scan's cursor."""
 
 IDLE_MAX_S = 60.0
 """Longest time in seconds until the idle task checks again if a bucket is due."""
@@ -46,11 +54,14 @@ log = make_logger()
 
 
 @attrs.define
-class _Pass:
+class _BucketScan:
     """A look through one bucket, which goes on over several steps."""
 
     bucket: Bucket
     rules: tuple[LifecycleRule, ...]
+    prefixes: list[bytes]
+    cursor: ScanCursor
+    stored_ms: int
     after: bytes = b""
     """The last record that was looked at."""
 
@@ -80,126 +91,164 @@ class Lifecycle(Task):
     done: int = 0
     """Files and uploads that were handed to `FileExpiry`."""
 
-    _next: dict[bytes, int] = attrs.field(factory=dict)
-    """The time of the next look through each bucket, by bucket id."""
+    _cursors: dict[bytes, ScanCursor] = attrs.field(init=False)
+    _stored: set[bytes] = attrs.field(init=False)
+    """The ids of the buckets that have a cursor on disk."""
 
-    _current: _Pass | None = None
+    _due: deque[bytes] = attrs.field(factory=deque)
+    _current: _BucketScan | None = None
     _expiry: FileExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
-        self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / LOOKS_A_DAY)
+        self._cursors = read_cursors(self.records.engine.view())
+        self._stored = set(self._cursors)
+        self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / RETRIES_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
         """Return how many files and uploads were dealt with. How many are left is not known."""
         return self.done, None
 
     async def step(self) -> bool:
-        """Look at some records. Return True if there are more to look at now."""
-        if self._current is None:
-            self._current = self._choose()
-        found = self._current
-        if found is None:
+        live = self.coordinator.buckets.table.live
+        if self._current is None and not self._due:
+            for bucket_id in sorted(self._cursors.keys() - live.keys()):
+                await self._store(bucket_id, None)
+                del self._cursors[bucket_id]
+            self._due.extend(each for each, bucket in live.items() if self._is_scan_due(bucket))
+        while self._current is None and self._due:
+            if (bucket := live.get(self._due.popleft())) is not None:
+                self._current = self._start_scan(bucket)
+        if (scan := self._current) is None:
             return False
-        present = self.coordinator.buckets.table.live.get(found.bucket.bucket_id)
-        if present is None or present.properties != found.bucket.properties:
-            # The rules may have changed since this look through the bucket began.
-            self._next.pop(found.bucket.bucket_id, None)
-            self._current = None
-            return True
-        files, uploads, has_more = self._look(found)
-        if not has_more:
-            self._current = None
-        for key in files:
-            await self._try(self._expiry.expire_file(found.bucket.name, key))
-        for upload in uploads:
-            await self._try(self._expiry.abandon_upload(found.bucket.name, *upload))
+        present = live.get(scan.bucket.bucket_id)
+        if present is None or present.properties != scan.bucket.properties:
+            self._current = None  # The scan resumes from its cursor, unless the rules have changed.
+        else:
+            await self._advance(scan)
         return True
 
-    async def _try(self, work: Awaitable[None]) -> None:
-        """Deal with one file or upload. If that fails, the next look through the bucket finds it
-        again."""
+    def _is_scan_due(self, bucket: Bucket) -> bool:
+        cursor = self._cursors.get(bucket.bucket_id)
+        if cursor is None or cursor.after is not None or cursor.rules != rules_digest(bucket):
+            return True
+        # The upper bound matters if the clock was set back.
+        return not 0 < cursor.next_ms - self.coordinator.wall_ms() <= self._expiry.day_ms
+
+    def _start_scan(self, bucket: Bucket) -> _BucketScan:
+        """Start a scan of a bucket, or resume an unfinished one."""
+        cursor, digest = self._cursors.get(bucket.bucket_id), rules_digest(bucket)
+        now_ms = self.coordinator.wall_ms()
+        if cursor is None or cursor.after is None or cursor.rules != digest:
+            cursor = ScanCursor(digest, (now_ms // DAY_MS + 1) * DAY_MS, b"")
+        rules = decode_rules(bucket.properties.document(LIFECYCLE))
+        return _BucketScan(
+            bucket, rules, _scan_prefixes(rules), cursor, now_ms, cursor.after or b""
+        )
+
+    async def _advance(self, scan: _BucketScan) -> None:
+        """Apply the rules to the next page of records, and move the cursor."""
+        bucket, corrupt = scan.bucket, set[bytes]()
+        page = await self.records.preloader.call(partial(self._read_page, scan, corrupt))
+        is_last = len(page) < STEP_RECORDS
+        is_short = is_last and not scan.after
+        if is_short or self._expiry.day_ms != DAY_MS:
+            self._repeat_soon(scan)
+        files, uploads = self._find_due(scan, page, corrupt)
+        for key in files:
+            await self._attempt(scan, self._expiry.expire_file(bucket.name, key))
+        for upload in uploads:
+            await self._attempt(scan, self._expiry.abandon_upload(bucket.name, *upload))
+        after = None if is_last else max(_key_before(scan.key), scan.cursor.after or b"")
+        cursor = self._cursors[bucket.bucket_id] = scan.cursor._replace(after=after)
+        self._current = None if is_last else scan
+        if is_last or abs(self.coordinator.wall_ms() - scan.stored_ms) >= STORE_MS:
+            scan.stored_ms = self.coordinator.wall_ms()
+            await self._store(bucket.bucket_id, None if is_short else cursor)
+
+    async def _store(self, bucket_id: bytes, cursor: ScanCursor | None) -> None:
+        if cursor is not None or bucket_id in self._stored:
+            await self.records.submit(
+                lambda txn, _: write_cursor(txn, bucket_id, cursor), frees_space=True
+            )
+            (self._stored.discard if cursor is None else self._stored.add)(bucket_id)
+
+    async def _attempt(self, scan: _BucketScan, work: Awaitable[None]) -> None:
         try:
             await work
             self.done += 1
         except DynamoError as error:
             log.debug("A lifecycle rule could not be applied to a file yet: {why}", why=error)
+            self._repeat_soon(scan)
 
-    def _choose(self) -> _Pass | None:
-        """Return the next bucket to look through, None if it is too early for all.
+    def _repeat_soon(self, scan: _BucketScan) -> None:
+        soon_ms = self.coordinator.wall_ms() + self._expiry.day_ms // RETRIES_A_DAY
+        scan.cursor = scan.cursor._replace(next_ms=min(scan.cursor.next_ms, soon_ms))
 
-        It is the one that has waited longest, so that no bucket is left out.
-        """
-        now_ms, known = self.coordinator.wall_ms(), self.coordinator.buckets.table.live
-        for gone in self._next.keys() - known.keys():
-            del self._next[gone]
-        bucket_id = min(known, key=lambda each: self._next.get(each, 0), default=None)
-        if bucket_id is None or self._next.get(bucket_id, 0) > now_ms:
-            return None
-        self._next[bucket_id] = now_ms + self._expiry.day_ms // LOOKS_A_DAY
-        bucket = known[bucket_id]
-        return _Pass(bucket, decode_rules(bucket.properties.document(LIFECYCLE)))
+    def _read_page(self, scan: _BucketScan, corrupt: set[bytes]) -> list[tuple[bytes, Record]]:
+        """Read the next records under the scan's prefixes, in a reader thread."""
+        ranges = (
+            self.records.scan(scan.bucket.bucket_id, scan.after, prefix, corrupt)
+            for prefix in scan.prefixes
+            if prefix >= scan.after[: len(prefix)]
+        )
+        return list(islice(chain.from_iterable(ranges), STEP_RECORDS))
 
-    def _look(self, found: _Pass) -> tuple[list[str], list[tuple[str, str, int]], bool]:
-        """Look at the next records of a bucket.
-
-        Return the files and the uploads to deal with, and True if the bucket has more records.
-        """
+    def _find_due(
+        self, scan: _BucketScan, page: list[tuple[bytes, Record]], corrupt: set[bytes]
+    ) -> tuple[list[str], list[tuple[str, str, int]]]:
+        """Return the files to expire and the uploads to abort in a page of records."""
         files: list[str] = []
         uploads: dict[tuple[str, str, int], None] = {}
-        prefix = b"" if found.rules else MARKERS.encode()
-        bucket_id = found.bucket.bucket_id
-        corrupt = set[bytes]()
-        records = self.records.scan(bucket_id, found.after, prefix, corrupt)
-        for count, (raw, record) in enumerate(records):
-            if count == STEP_RECORDS:
-                return files, list(uploads), True
-            found.after, name = raw, raw.decode()
+        for raw, record in page:
+            scan.after, name = raw, raw.decode()
             if raw in corrupt:
-                self.records.request_repair(bucket_id, raw)
+                self.records.request_repair(scan.bucket.bucket_id, raw)
             upload = upload_of(name) if "\0" in name else None
             if upload is not None:
                 # A corrupt record is enough. If all copies are, nobody else ends the upload.
                 is_there = record.siblings() or raw in corrupt
-                if is_there and self._is_to_give_up(found, name, upload):
+                if is_there and self._should_abort(scan, name, upload):
                     uploads[upload] = None
                 continue
             if raw in corrupt:
                 continue
-            for version in found.order.add(name, record):
-                files += self._review(found, version)
-        for version in found.order.finish():
-            files += self._review(found, version)
-        return [*files, *self._close(found)], list(uploads), False
+            for version in scan.order.add(name, record):
+                files += self._review(scan, version)
+        if len(page) == STEP_RECORDS:
+            return files, list(uploads)
+        for version in scan.order.finish():
+            files += self._review(scan, version)
+        return [*files, *self._close(scan)], list(uploads)
 
-    def _review(self, found: _Pass, version: FileVersion) -> list[str]:
+    def _review(self, scan: _BucketScan, version: FileVersion) -> list[str]:
         """Review a version. Return the file before it, if that is finished and due."""
         ended: list[str] = []
-        if version.key != found.key:
-            ended, found.key = self._close(found), version.key
-            found.review = None
-            if self._is_responsible(found.bucket, version.key):
-                versioning = versioning_of(found.bucket.properties)
-                found.review = FileReview(
-                    found.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
+        if version.key != scan.key:
+            ended, scan.key = self._close(scan), version.key
+            scan.review = None
+            if self._is_responsible(scan.bucket, version.key):
+                versioning = versioning_of(scan.bucket.properties)
+                scan.review = FileReview(
+                    scan.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
                 )
-        if found.review is not None and found.review.review(version) is not None:
-            found.is_due = True
+        if scan.review is not None and scan.review.review(version) is not None:
+            scan.is_due = True
         return ended
 
-    def _close(self, found: _Pass) -> list[str]:
+    def _close(self, scan: _BucketScan) -> list[str]:
         """Return the present file if something is to be done with it."""
-        is_due = found.is_due or (found.review is not None and found.review.finish() is not None)
-        found.is_due = False
-        return [found.key] if is_due else []
+        is_due = scan.is_due or (scan.review is not None and scan.review.finish() is not None)
+        scan.is_due = False
+        return [scan.key] if is_due else []
 
-    def _is_to_give_up(self, found: _Pass, name: str, upload: tuple[str, str, int]) -> bool:
+    def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
         """Return True if this node has to give up the upload to which a record belongs."""
         key, _, begun_ms = upload
         is_due = is_given_up(
-            found.rules, key, begun_ms, self.coordinator.wall_ms(), self._expiry.day_ms
+            scan.rules, key, begun_ms, self.coordinator.wall_ms(), self._expiry.day_ms
         )
-        return is_due and self._is_responsible(found.bucket, name)
+        return is_due and self._is_responsible(scan.bucket, name)
 
     def _is_responsible(self, bucket: Bucket, key: str) -> bool:
         """Return True if this node is the first healthy owner of a key."""
@@ -207,3 +256,19 @@ class Lifecycle(Task):
         ring, copies = view.ring, bucket.properties.n or self.coordinator.buckets.defaults.n
         owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:copies]
         return next(filter(view.is_healthy, owners), None) == view.name
+
+
+def _scan_prefixes(rules: tuple[LifecycleRule, ...]) -> list[bytes]:
+    """Return the key prefixes to scan, sorted and without overlaps."""
+    wanted = {MARKERS, *(rule.filter.prefix or "" for rule in rules if rule.is_enabled)}
+    prefixes: list[bytes] = []
+    for prefix in sorted(each.encode() for each in wanted):
+        if not (prefixes and prefix.startswith(prefixes[-1])):
+            prefixes.append(prefix)
+    return prefixes
+
+
+def _key_before(key: str) -> bytes:
+    """Return a position just before a file, so that a resumed scan sees all its versions."""
+    raw = key.encode()
+    return raw and raw[:-1] + bytes([raw[-1] - 1, 0xFF])

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import DynamoError, QuorumNotMet
+from dynamo.features.lifecycle import task as task_module
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.rules import (
     ABANDONED_DAYS,
@@ -399,3 +400,34 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
         with suppress(DynamoError):
             world.cluster.run(task.step())
     assert len(tried) > 1
+
+
+def test_a_scan_reads_only_its_prefixes_and_continues_after_a_restart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(task_module, "STEP_RECORDS", 4)
+    monkeypatch.setattr(task_module, "STORE_MS", 0)
+    disabled = LifecycleRule("off", False, Filter(), days=1)
+    world = Expiring(*(rule(each, days=9) for each in ("b/", "b/1", "d/")), disabled, versioning="")
+    for folder, number in itertools.product("abcde", range(3)):
+        world.bucket.put(f"{folder}/{number}", b"x")
+    node, read_page, seen = world.cluster.nodes["n1"], Lifecycle._read_page, []
+
+    def record_page(*arguments: Any) -> Any:
+        seen.extend(page := read_page(*arguments))
+        return page
+
+    def restart_and_step(days_later: int = 0) -> bytes:
+        seen.clear()
+        monkeypatch.setattr(type(node.coordinator), "wall_ms", lambda _: days_later * 86_400_000)
+        task = Lifecycle(node.coordinator, node.records, 86400, node.features.audit)
+        world.cluster.run(task.step())
+        return b" ".join(key for key, _ in seen)
+
+    monkeypatch.setattr(Lifecycle, "_read_page", record_page)
+    pages = [b"b/0 b/1 b/2 d/0", b"b/2 d/0 d/1 d/2", b"d/1 d/2", b""]
+    assert [restart_and_step() for _ in pages] == pages
+    assert [restart_and_step(1) for _ in pages] == pages
+    changed = {LIFECYCLE: encode_rules([rule("a/", days=9)])}
+    world.cluster.run(node.coordinator.change_documents("b", lambda _: changed))
+    assert restart_and_step(1) == b"a/0 a/1 a/2"
