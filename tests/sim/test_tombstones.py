@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.model.record import RETRIED_MS
+from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.record_rows import decode
 from dynamo.kernel.wire import peer_messages
@@ -276,3 +277,23 @@ async def change(
     # Versions are not compared by their bodies. A write that was tried again at another
     # coordinator may have created two versions with the same body.
     gone.update((key, version.actor, version.counter) for version in found.record.versions)
+
+
+@pytest.mark.long
+def test_the_members_of_a_large_cluster_share_their_purge_rounds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One round settles the tombstones of all primary owners, and a second one removes them."""
+    world, run, batches = start_world(1, 8, **SETTINGS), PurgeRounds.run, []
+
+    def count_round(self: PurgeRounds, names: Any, batch: Any, *phases: Any) -> Any:
+        batches.append(len(batch))
+        return run(self, names, batch, *phases)
+
+    monkeypatch.setattr(PurgeRounds, "run", count_round)
+    make_bucket(world, conflicts="latest")
+    for number in range(20):
+        put(world, "n1", f"k{number}", b"x")
+        delete(world, "n1", f"k{number}")
+    purge(world, 60)
+    assert batches == [20, 20]

@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import cache
 from random import Random
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 from blake3 import blake3
 from msgspec.structs import replace
@@ -33,6 +34,7 @@ from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.world.network import Link as Path
@@ -514,7 +516,8 @@ class TestCluster:
         """Purge tombstones on all nodes until no more can go. Return how many are left."""
         up = [node for node in self.nodes.values() if node.alive]
         for _ in range(100):
-            busy = [self.run(node.tombstone_collector.step()) for node in up]
+            with patch.object(TombstoneCollector, "is_hurried", lambda _: True):
+                busy = [self.run(node.tombstone_collector.step()) for node in up]
             if not any(busy):
                 return sum(node.tombstone_collector.pending() for node in up)
         raise AssertionError("reaping does not come to an end")

@@ -39,6 +39,7 @@ from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, Tombsto
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.wire.control_messages import TombstoneCandidates
 from dynamo.kernel.wire.peer_messages import PullAgain
 
 RESUME = "`dynamo doctor` shows how to resume it."
@@ -82,6 +83,7 @@ class BackgroundTasks:
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )
+        replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
         # Disk recovery and rebalancing.
         puller = PartitionPuller(context, cluster.refilling, clock, self._sources())

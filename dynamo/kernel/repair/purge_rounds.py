@@ -19,17 +19,21 @@ from twisted.internet.task import deferLater
 from dynamo.errors import NotReady
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.replica.fan_out import ask_members
 from dynamo.kernel.replica.read_dependencies import is_given_up
 from dynamo.kernel.replica.tombstone_responder import ring_of
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.runtime.outcomes import all_results
 
 POLL_S = 0.1
 POLLS_MAX = 200
 """Number of times that a member is asked if its earlier work has ended, before the attempt is
 given up."""
+
+REPLY_S = 60.0
+"""Seconds to wait for all members' replies in one phase."""
 
 ROUNDS = 2**62
 """Each attempt has a random number below this."""
@@ -143,9 +147,15 @@ class PurgeRounds:
     async def _ask_all(
         self, names: Sequence[str], op: PeerRequest[control_messages.TombstoneCheckReply]
     ) -> list[tuple[bool, ...]]:
-        """Return the answers of all members. Raises the first error when all calls have ended."""
-        replies = await all_results([self.view.replica(name).call(op) for name in names])
-        return [reply.yes for reply in replies]
+        return [reply.yes for reply in await self.collect_replies(names, op)]
+
+    async def collect_replies(self, names: Sequence[str], op: PeerRequest[Reply]) -> list[Reply]:
+        """Return every member's reply in order, or raise the error of the first that has none."""
+        replies, errors = await ask_members(self.view, self.clock, names, op, REPLY_S)
+        for name in names:
+            if name not in replies:
+                raise errors.get(name) or NotReady(f"{name} did not respond.")
+        return [replies[name] for name in names]
 
 
 def _agreed(places: Sequence[int], answers: list[tuple[bool, ...]]) -> list[int]:

@@ -22,8 +22,9 @@ from itertools import islice
 from typing import Protocol
 
 import attrs
+from twisted.internet.defer import Deferred
 
-from dynamo.errors import Corrupt, DynamoError
+from dynamo.errors import Corrupt, DynamoError, NotReady
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
@@ -36,11 +37,23 @@ from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.control_messages import PurgeCandidate, TombstoneCheck, TombstonePurge
+from dynamo.kernel.wire.control_messages import (
+    PurgeCandidate,
+    TombstoneCandidates,
+    TombstoneCandidatesReply,
+    TombstoneCheck,
+    TombstonePurge,
+)
 from dynamo.log import make_logger
 
 BATCH = 128
 """Tombstones in one request. Every member looks them all up between two of its commits."""
+
+SMALL_CLUSTER = 5
+"""With at most this many members, rounds are cheap and start without delay."""
+
+DELAY_PER_MEMBER_S, DELAY_MAX_S = 4.0, 600.0
+"""A partial batch waits this long for each further member, up to the maximum."""
 
 ROWS = 1024
 """Tombstones that are looked at to fill one request."""
@@ -79,10 +92,21 @@ class TombstoneCollector(Task):
     purged: int = 0
     """Tombstones that this node has had deleted everywhere."""
     _after: bytes = b""
+    _queued: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
+    """The bucket ids and keys that wait for a round. They are checked again before use."""
+
+    _queued_at: float = 0.0
+    _is_leading: bool = False
+    """True while this node purges the candidates of other members."""
+
+    _failure: str = ""
+    """Why the last round failed, or ""."""
 
     async def step(self) -> bool:
-        """Try to delete one batch. Return True if any went, because then there may be more."""
+        """Queue candidates, and purge them when due. Return True if any were purged."""
         if not self.pending():
+            self._queued.clear()
+            self._failure = ""
             self._note("")
             return False
         names = self.rounds.names()
@@ -90,16 +114,90 @@ class TombstoneCollector(Task):
             self._note(why)
             return False
         await self._load()
-        batch = self._next_batch()
-        if not batch:
-            return False
+        if not self._queued:
+            self._queued_at = self.rounds.clock.seconds()
+        self._queued.update(dict.fromkeys(each[:2] for each in self._next_batch()))
         try:
-            gone = await self._purge_everywhere(names, batch)
-            settled = self._settled(batch)
-            return gone + (await self._purge_everywhere(names, settled) if settled else 0) > 0
+            return await self._purge_if_due(names) > 0
         except DynamoError as error:
-            self._note(str(error))
+            self._failure = str(error)
             return False
+        finally:
+            self._note(self._failure)
+
+    def offer_candidates(self, op: TombstoneCandidates) -> Deferred[TombstoneCandidatesReply]:
+        """Contribute the queue to another member's round, and postpone this node's own."""
+        if self._is_leading and op.sender > self.view.name:
+            raise NotReady(f"{self.view.name} is already purging tombstones")
+        self._queued_at = self.rounds.clock.seconds()
+        if op.sender != self.view.name:
+            self._failure = ""
+        queued = Deferred.fromCoroutine(self._check_queue())
+        return queued.addCallback(lambda batch: TombstoneCandidatesReply(tuple(batch)))
+
+    async def _purge_if_due(self, names: Sequence[str]) -> int:
+        """Run rounds if the queue is full or has waited long enough. Return the number purged."""
+        delay = min(DELAY_PER_MEMBER_S * (len(names) - SMALL_CLUSTER), DELAY_MAX_S)
+        is_prompt = delay <= 0 or self.is_hurried()
+        is_due = is_prompt or self.rounds.clock.seconds() >= self._queued_at + delay
+        batch = await self._check_queue() if is_due or len(self._queued) >= BATCH else []
+        is_full = len(batch) >= BATCH
+        if not self._queued and not is_prompt:
+            self._failure = ""
+        if not batch or not (is_due or is_full):
+            return 0
+        if not (is_prompt or is_full) and self.view.protocol.all_speak(TombstoneCandidates.since):
+            return await self._purge_for_all(names)
+        self._queued.clear()  # A later scan finds the keys that fail.
+        gone = await self._purge_everywhere(names, batch)
+        settled = self._settled(batch)
+        return gone + (await self._purge_everywhere(names, settled) if settled else 0)
+
+    async def _purge_for_all(self, names: Sequence[str]) -> int:
+        """Purge the queues of all members in shared rounds. Return the number purged here."""
+        self._is_leading = True
+        try:
+            first = await self._collect_candidates(names)
+            gone = await self._purge_batches(names, first)
+            before = {each[:2]: each for each in first}
+            settled = [
+                c for c in await self._collect_candidates(names) if before.get(c[:2], c) != c
+            ]
+            return gone + await self._purge_batches(names, settled)
+        finally:
+            self._is_leading = False
+
+    async def _collect_candidates(self, names: Sequence[str]) -> list[PurgeCandidate]:
+        replies = await self.rounds.collect_replies(names, TombstoneCandidates(self.view.name))
+        return [candidate for reply in replies for candidate in reply.candidates]
+
+    async def _purge_batches(self, names: Sequence[str], candidates: list[PurgeCandidate]) -> int:
+        gone = 0
+        for at in range(0, len(candidates), BATCH):
+            await self.give_way()
+            gone += await self._purge_everywhere(names, candidates[at : at + BATCH])
+        return gone
+
+    async def _check_queue(self) -> list[PurgeCandidate]:
+        """Drop the queued keys that are no longer purgeable, and return the others."""
+        if self._queued and self.records.preloader.is_needed:
+            await self.records.load(list(self._queued), whole=False)
+        view = self.records.engine.view()
+        batch = [
+            candidate
+            for bucket_id, key in self._queued
+            if self._is_primary(bucket_id, key)
+            for candidate in self._candidate(view, index_row(bucket_id, key), bucket_id, key)
+        ]
+        self._queued = dict.fromkeys(each[:2] for each in batch)
+        return batch
+
+    def _is_primary(self, bucket_id: bytes, key: bytes) -> bool:
+        """Return True if the bucket exists and this node is the key's primary owner."""
+        if bucket_id not in self.records.buckets.live:
+            return False
+        ring, copies = self.view.ring, self.records.merkle_index.copies_of(bucket_id)
+        return ring.owners(ring.partition(bucket_id, key), copies)[:1] == (self.view.name,)
 
     def progress(self) -> tuple[int, int]:
         """Return how many tombstones this process had deleted, and how many this node still has."""
@@ -120,15 +218,12 @@ class TombstoneCollector(Task):
 
     def _next_batch(self) -> list[PurgeCandidate]:
         """Return the next tombstones of keys whose first owner is this node."""
-        ring, view, found = self.view.ring, self.records.engine.view(), []
+        view, found = self.records.engine.view(), []
         after, self._after = self._after, b""
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
-            if bucket_id in self.records.buckets.live:
-                partition = ring.partition(bucket_id, key)
-                owners = ring.owners(partition, self.records.merkle_index.copies_of(bucket_id))
-                if owners[:1] == (self.view.name,):
-                    found += self._candidate(view, where, bucket_id, key)
-            if len(found) >= BATCH or seen >= ROWS:
+            if (bucket_id, key) not in self._queued and self._is_primary(bucket_id, key):
+                found += self._candidate(view, where, bucket_id, key)
+            if len(found) + len(self._queued) >= BATCH or seen >= ROWS:
                 self._after = where
                 break
         return found
@@ -175,11 +270,11 @@ class TombstoneCollector(Task):
         """Send the four requests to all members. Return how many tombstones left this disk."""
         purged = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
         if purged is None:
-            self._note("an owner has another version, or hints for it are still on their way")
+            self._failure = "an owner has another version, or hints for it are still on their way"
         if purged is None or not purged.agreed:
             return 0
         gone = len(purged.answers[-1])
-        self._note("")
+        self._failure = ""
         self.purged += gone
         log.debug("{n} tombstones were deleted on all members", n=gone)
         return gone

@@ -10,6 +10,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 
 TOMBSTONES = Lane(1)
 
@@ -140,6 +141,19 @@ class TombstonePurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=33):
     graves: tuple[PurgeCandidate, ...]
 
 
+class TombstoneCandidatesReply(PeerReply, frozen=True, tag=200):
+    candidates: tuple[PurgeCandidate, ...]
+
+
+class TombstoneCandidates(PeerRequest[TombstoneCandidatesReply], frozen=True, tag=200):
+    """Ask for the tombstones that the peer has queued, to purge them in the sender's round."""
+
+    lane = TOMBSTONES
+    since = REDUNDANCY_REPORTS
+
+    sender: str
+
+
 MESSAGES = (
     LayoutRead,
     LayoutPrepare,
@@ -152,4 +166,6 @@ MESSAGES = (
     TombstonePurge,
     TombstoneCheckReply,
     TombstoneDrainReply,
+    TombstoneCandidates,
+    TombstoneCandidatesReply,
 )
