@@ -66,8 +66,8 @@ class FileExpiry:
 
     audit: AuditLog
 
-    async def expire_file(self, bucket: str, key: str) -> None:
-        """Apply the rules of its bucket to all versions of a file."""
+    async def expire_file(self, bucket: str, key: str) -> bool:
+        """Apply the bucket's rules to a file. Return False if expired versions may remain."""
         done: set[str] = set()
         # The rules are applied again for each change. Clients may lock a version meanwhile, or
         # delete the delete marker above it.
@@ -77,12 +77,13 @@ class FileExpiry:
                 found = await self.coordinator.find_bucket(bucket)
                 change = await self._next(found, key)
                 if change is None or change[0].id in done:
-                    return
+                    return change is None
                 done.add(change[0].id)
                 await self._carry_out(found, *change, client_left)
             except (NoSuchBucket, NotReady):
                 # After `NotReady`, this process was paused. The next scan decides again.
-                return
+                break
+        return False
 
     async def _carry_out(
         self, bucket: Bucket, file: FileVersion, action: Action, client_left: Callable[[], bool]

@@ -173,9 +173,10 @@ class Lifecycle(Task):
             )
             (self._stored.discard if cursor is None else self._stored.add)(bucket_id)
 
-    async def _attempt(self, scan: _BucketScan, work: Awaitable[None]) -> None:
+    async def _attempt(self, scan: _BucketScan, work: Awaitable[bool | None]) -> None:
         try:
-            await work
+            if await work is False:
+                self._repeat_soon(scan)
             self.done += 1
         except DynamoError as error:
             log.debug("A lifecycle rule could not be applied to a file yet: {why}", why=error)
