@@ -15,6 +15,9 @@ ID_BYTES_MAX = 255
 SECRET_BYTES_MAX = 1024
 SECRET_BYTES_MIN = 8
 
+LINK_S_MAX = 7 * 24 * 3600
+"""Maximum lifetime of a presigned URL, as on AWS."""
+
 ID_RULE = (
     f"a text of 3 to {ID_BYTES_MAX} bytes, without a comma or blanks around it, that is no group "
     "of S3's ACLs"

@@ -15,6 +15,7 @@ from contextlib import suppress
 import attrs
 import msgspec
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import (
     AccessDenied,
     BadRequest,
@@ -50,6 +51,7 @@ from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 ID_MARK = "DK"
 ID_CHARS = 20
 """Characters of a key's id after the mark."""
+CACHED_SECRETS_MAX = 10_000
 RIGHTS_MAX = 1000
 """Rights that one key may have in a bucket. Each request of the key looks at all of them."""
 
@@ -111,7 +113,7 @@ class AccessKeys:
     table: AccessTable = attrs.field(factory=AccessTable, init=False)
     """The keys and rights that this node knows."""
 
-    _secrets: dict[bytes, str] = attrs.field(factory=dict)
+    _secrets: BoundedMap[bytes, str] = attrs.field(factory=lambda: BoundedMap(CACHED_SECRETS_MAX))
     """The decrypted secrets, by their encrypted form."""
 
     _coming_first: NewKey | None = None
@@ -352,7 +354,7 @@ class AccessKeys:
             secret = self.sealing.unseal(key_id, sealed)
             if secret is None:
                 raise NotReady(f"This node cannot decrypt the secret of access key {key_id!r}.")
-            self._secrets = {sealed: secret, **dict(list(self._secrets.items())[:9999])}
+            self._secrets[sealed] = secret
         return secret
 
     async def set_admin_token(self, token: str) -> None:

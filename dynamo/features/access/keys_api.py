@@ -13,7 +13,7 @@ from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, Settin
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.entries import ALL_BUCKETS, RIGHTS, KeyPolicy, Right, RightName
-from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
+from dynamo.features.access.rules.signature_v4 import make_link
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import AuditNote, Request
@@ -31,6 +31,7 @@ from dynamo.kernel.model.names import (
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
 from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.timestamps import read_deadline, timestamp
 from dynamo.text.values import SECONDS
 

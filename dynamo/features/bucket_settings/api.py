@@ -84,8 +84,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         if self.old_versions is not UNSET or self.expiry is not UNSET:
             texts |= change_rules(properties, self.old_versions, self.expiry)
         if self.cors is not UNSET:
-            _check_cors(self.cors)
-            texts[cors.CORS] = cors.encode_rules(self.cors) if self.cors else ""
+            texts[cors.CORS] = _cors_text(self.cors) if self.cors else ""
         if self.encryption is not UNSET:
             texts[ENCRYPTION] = "AES256" if self.encryption else ""
         if self.website is not UNSET:
@@ -199,20 +198,13 @@ def _site_text(pages: _NewSite, properties: BucketProperties) -> str:
     return encode_site(Website(pages.index, pages.error, before.rules))
 
 
-def _check_cors(rules: Sequence[cors.CorsRule]) -> None:
-    if len(rules) > cors.RULES_MAX:
-        raise _bad(f"A bucket has at most {cors.RULES_MAX} CORS rules.")
-    for rule in rules:
-        if not rule.origins or not rule.methods or not set(rule.methods) <= set(cors.METHODS):
-            raise _bad(f"A CORS rule needs origins, and methods out of {', '.join(cors.METHODS)}.")
-        texts = (*rule.origins, *rule.headers, *rule.exposed, rule.id)
-        if not all(text.isprintable() and len(text) <= 255 for text in texts):
-            raise _bad("A text in a CORS rule has at most 255 characters, and all are printable.")
-        patterns = (*rule.origins, *rule.headers)
-        if any(each.count("*") > 1 for each in patterns) or "*" in "".join(rule.exposed):
-            raise _bad("An origin or a header has at most one *, and an exposed header has none.")
-        if not 0 <= (rule.max_age_s or 0) < 10**9:
-            raise _bad("max_age_s must be a number of seconds from 0 to 999999999.")
+def _cors_text(rules: Sequence[CorsRule]) -> str:
+    cors.check_rules(rules)
+    # Unlike XML, JSON can carry control characters, which S3 clients could not read back.
+    texts = (text for r in rules for text in (*r.origins, *r.headers, *r.exposed, r.id))
+    if not all(text.isprintable() and len(text) <= cors.ID_CHARS_MAX for text in texts):
+        raise _bad(f"CORS values must have at most {cors.ID_CHARS_MAX} printable characters.")
+    return cors.encode_rules(rules)
 
 
 def _bad(detail: str) -> BadRequest:

@@ -11,6 +11,8 @@ from xml.etree import ElementTree
 
 from dynamo.features.lifecycle.rules import (
     DAY_MS,
+    DAYS_MAX,
+    KEPT_MAX,
     LIFECYCLE,
     RULES_MAX,
     Filter,
@@ -41,11 +43,9 @@ from dynamo.rest.object_response import http_date
 from dynamo.text.timestamps import timestamp
 
 ID_MAX = 255
-KEPT_MAX = 100
 _BYTES_MAX = 1024 * 1024
 _MARKS_OF_RULE = 100
 """As many tags and attributes describe a rule with ten object tags."""
-_DAYS_MAX = 2**31 - 1
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
@@ -244,7 +244,7 @@ def _read_days(parent: ElementTree.Element, name: str, action: str) -> int:
     days = _read_number(parent, name)
     if days is None:
         raise malformed_xml(f"{action} needs {name}.")
-    if not 0 < days <= _DAYS_MAX:
+    if not 0 < days <= DAYS_MAX:
         raise invalid_argument(f"'{name}' for {action} action must be a positive integer")
     return days
 

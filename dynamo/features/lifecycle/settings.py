@@ -16,6 +16,8 @@ from msgspec import UNSET, Meta, UnsetType
 
 from dynamo.errors import BadRequest
 from dynamo.features.lifecycle.rules import (
+    DAYS_MAX,
+    KEPT_MAX,
     LIFECYCLE,
     RULES_MAX,
     Filter,
@@ -29,14 +31,14 @@ from dynamo.text.values import DAYS
 
 _XML_TEXT = re.compile(r"[^\x00-\x08\x0b\x0c\x0e-\x1f]*")
 
-_Days = Annotated[int, Meta(ge=1, le=2**31 - 1), DAYS]
+_Days = Annotated[int, Meta(ge=1, le=DAYS_MAX), DAYS]
 
 
 class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):
     days: _Days
     """Days for which a version stays after it was replaced or deleted."""
 
-    kept: Annotated[int, Meta(ge=1, le=100)] | None = None
+    kept: Annotated[int, Meta(ge=1, le=KEPT_MAX)] | None = None
     """Old versions of each file that stay however old they are."""
 
 
@@ -55,7 +57,7 @@ class KeptVersions(msgspec.Struct):
     kept: int | None
 
 
-_OLD = 'a rule like {"days": 30}, with days from 1 on and perhaps "kept" from 1 to 100'
+_OLD = f'a rule like {{"days": 30}}, with days from 1 on and perhaps "kept" from 1 to {KEPT_MAX}'
 _EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with days from 1 on'
 
 NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD)]

@@ -9,15 +9,14 @@ status. S3 clients look for that in the answers to copies and completed uploads.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError
-from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.features.s3.errors import DECLARATION, XML
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
+from dynamo.runtime.repeater import Repeater
 
 BEAT_S = 15.0
 """Seconds of silence after which something is sent.
@@ -38,8 +37,9 @@ async def answer_in_time(
     """
     if request.head.http10:
         return await work  # The client expects to be told the length of the answer.
-    beat = _Beat(request, request.site.reactor)
-    beat.arm()
+    beat = _Beat(request)
+    timer = Repeater(request.site.reactor, beat.send)
+    timer.wake(BEAT_S)
     try:
         answer = await work
     except Exception as error:
@@ -47,7 +47,7 @@ async def answer_in_time(
             raise
         answer = describe(error)
     finally:
-        beat.stop()
+        timer.stop()
     if not beat.has_begun or answer is None:
         return answer
     rest = answer.body.removeprefix(DECLARATION) if beat.has_declared else answer.body
@@ -60,33 +60,22 @@ class _Beat:
     """The timer that keeps the connection of a request alive."""
 
     request: Request
-    clock: Any
     has_begun: bool = False
     """True if the answer was begun here, before its outcome was known."""
 
     has_declared: bool = False
     """True if the first line of the XML was sent. Blanks may only follow it."""
 
-    _next: IDelayedCall | None = None
-
-    def arm(self) -> None:
-        """Wait for the next time to send something."""
-        self._next = self.clock.callLater(BEAT_S, self._send)
-
-    def stop(self) -> None:
-        """Send nothing more."""
-        if self._next is not None and self._next.active():
-            self._next.cancel()
-
-    def _send(self) -> None:
+    async def send(self) -> float | None:
+        """Send a keepalive, and return the delay until the next one."""
         if not self.has_begun:
             if self.request.startedWriting:
-                return  # The operation sends its answer itself.
+                return None  # The operation sends its answer itself.
             self.request.begin(200, [XML, (b"Transfer-Encoding", b"chunked")])
             self.has_begun = True
         piece = b" " if self.has_declared else DECLARATION
         self.has_declared |= self.request.offer(_chunk(piece))
-        self.arm()
+        return BEAT_S
 
 
 def _chunk(data: bytes) -> bytes:

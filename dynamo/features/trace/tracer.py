@@ -9,6 +9,7 @@ from operator import attrgetter
 
 import attrs
 
+from dynamo.bounds import BoundedMap
 from dynamo.features.audit.requests import describe_request
 from dynamo.features.audit.rules import is_within
 from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
@@ -40,7 +41,7 @@ class Tracer:
 
     _slow: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=SLOW_MAX))
     _watched: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=WATCHED_MAX))
-    _filters: dict[TraceFilter, float] = attrs.field(factory=dict)
+    _filters: BoundedMap[TraceFilter, float] = attrs.field(factory=lambda: BoundedMap(FILTERS_MAX))
     """The time until which each is in use, the earliest first."""
 
     def record(self, request: Request) -> None:
@@ -49,7 +50,8 @@ class Tracer:
         took = now - request.started
         if not (request.foreground and (took >= SLOW_S or self._filters)):
             return
-        self._filters = {each: until for each, until in self._filters.items() if until > now}
+        for expired in [each for each, until in self._filters.items() if until <= now]:
+            del self._filters[expired]
         if took < min([SLOW_S, *(each.slower_s for each in self._filters)]):
             return
         traced = self._describe(request, now, has_ended=True)
@@ -61,8 +63,7 @@ class Tracer:
     def read(self, running: Iterable[Request], asked: TraceRead) -> TraceReply:
         """Answer the question of a member, and keep what it asks for from now on."""
         now, watched = self.env.reactor.seconds(), self._watched
-        others = [each for each in self._filters.items() if each[0] != asked.wanted]
-        self._filters = dict([*others[1 - FILTERS_MAX :], (asked.wanted, now + WATCH_S)])
+        self._filters[asked.wanted] = now + WATCH_S
         since = now - asked.past_s
         found = list(
             {id(each): each for at, each in (*self._slow, *watched) if at >= since}.values()

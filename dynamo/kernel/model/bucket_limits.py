@@ -9,8 +9,8 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.errors import SettingsFull, TooManyBuckets
-from dynamo.kernel.model.bucket import Bucket
+from dynamo.errors import SettingsFull, TooLarge, TooManyBuckets
+from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import bucket_id_of_right
 
 STATE_BYTES = 1000
@@ -23,6 +23,12 @@ def size_of(state: Bucket) -> int:
         return 0
     texts = sum(len(each.name) + len(each.text.encode()) for each in state.properties.documents)
     return STATE_BYTES + 2 * len(state.name.encode()) + texts
+
+
+def check_configuration_size(properties: BucketProperties) -> None:
+    """Raise `TooLarge` if a bucket's configuration exceeds `DOCUMENTS_BYTES_MAX`."""
+    if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
+        raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
 
 
 def bucket_id_of(state: Bucket) -> bytes | None:

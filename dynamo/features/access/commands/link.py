@@ -8,10 +8,8 @@ from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.option_types import DURATION
 from dynamo.client.paths import STORED_PATH, is_file, read_file_path
 from dynamo.client.session import Session, with_cluster
+from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.phrases import moment
-
-LINK_S_MAX = 7 * 86400
-"""The limit of AWS signatures."""
 
 
 @click.command()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.errors import BadRequest
 from dynamo.features.access.rules.patterns import matches_pattern
 
 CORS = "cors"
@@ -18,6 +19,16 @@ CORS = "cors"
 
 METHODS = ("GET", "PUT", "HEAD", "POST", "DELETE")
 RULES_MAX = 100
+ID_CHARS_MAX = 255
+AGE_S_MAX = 999_999_999
+
+
+class InvalidCors(BadRequest):
+    """A CORS configuration is invalid. `s3_code` is the error code for S3 clients."""
+
+    def __init__(self, detail: str, s3_code: str = "InvalidRequest") -> None:
+        super().__init__("bad_settings", detail)
+        self.s3_code = s3_code
 
 
 class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -66,6 +77,29 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _decoder = msgspec.json.Decoder(tuple[CorsRule, ...])
+
+
+def check_rules(rules: Sequence[CorsRule]) -> None:
+    """Raise `InvalidCors` if a bucket's CORS rules are malformed or exceed a limit."""
+    if not 0 < len(rules) <= RULES_MAX:
+        raise InvalidCors(f"A bucket can have 1 to {RULES_MAX} CORS rules.", "MalformedXML")
+    for rule in rules:
+        if not rule.origins or not rule.methods:
+            raise InvalidCors("A CORS rule needs allowed origins and methods.", "MalformedXML")
+        if unknown := [method for method in rule.methods if method not in METHODS]:
+            raise InvalidCors(
+                f"Found unsupported HTTP method in CORS config: {unknown[0]!r}. "
+                f"Use {', '.join(METHODS)}."
+            )
+        for pattern in (*rule.origins, *rule.headers):
+            if pattern.count("*") > 1:
+                raise InvalidCors(f"The origin or header {pattern!r} has more than one *.")
+        if any("*" in name for name in rule.exposed):
+            raise InvalidCors("An exposed header cannot contain a *.")
+        if len(rule.id) > ID_CHARS_MAX:
+            raise InvalidCors(f"The ID of a rule can have at most {ID_CHARS_MAX} characters.")
+        if not 0 <= (rule.max_age_s or 0) <= AGE_S_MAX:
+            raise InvalidCors(f"The maximum age must be 0 to {AGE_S_MAX} seconds.", "MalformedXML")
 
 
 def encode_rules(rules: Sequence[CorsRule]) -> str:

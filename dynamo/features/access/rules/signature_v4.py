@@ -24,7 +24,7 @@ import msgspec
 
 from dynamo.errors import AccessDenied
 from dynamo.http.query import REPEATED_MAX, parse_query
-from dynamo.text.keys import decode_credential
+from dynamo.text.keys import LINK_S_MAX, decode_credential
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
 UNSIGNED = b"UNSIGNED-PAYLOAD"
@@ -35,9 +35,6 @@ EMPTY = hashlib.sha256().hexdigest().encode()
 
 CLOCK_S = 15 * 60
 """Clocks of client and node may differ by this many seconds."""
-
-LINK_S_MAX = 7 * 24 * 3600
-"""A presigned link is valid for at most this many seconds."""
 
 Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""

@@ -11,7 +11,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest, BucketExists, Refused, TooLarge
+from dynamo.errors import BadRequest, BucketExists, Refused
 from dynamo.features.access.rules.entries import (
     FORMER_ADMIN,
     NAME_BYTES_MAX,
@@ -35,7 +35,8 @@ from dynamo.features.backup.permissions.stored import (
 )
 from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, require_generation
-from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_right
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES
 
@@ -158,8 +159,7 @@ class PermissionTable:
                 raise Refused("settings_changed", text)
             properties = with_fields(state.properties, {PUBLIC: change.wanted.get(PUBLIC)})
             properties = properties.with_documents(stamp, texts)
-            if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
-                raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
+            check_configuration_size(properties)
             return state.change(stamp, properties)
 
         read = partial(buckets.latest, bucket.name)

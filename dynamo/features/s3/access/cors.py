@@ -11,16 +11,16 @@ from xml.etree import ElementTree
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.rules.cors import (
     CORS,
-    METHODS,
-    RULES_MAX,
     CorsRule,
+    InvalidCors,
+    check_rules,
     decode_rules,
     encode_rules,
     find_rule,
 )
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import Headers, S3Call
-from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
+from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
@@ -28,8 +28,6 @@ from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import Answer
 from dynamo.http.request_head import FIELDS_MAX
-
-ID_MAX = 255
 
 operations = Operations()
 
@@ -95,8 +93,10 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 async def put(store: S3Store, call: S3Call) -> Answer:
     root = parse(await read_document(store, call), "CORSConfiguration")
     rules = [_read_rule(each) for each in root]
-    if not 0 < len(rules) <= RULES_MAX:
-        raise malformed_xml(f"A bucket has 1 to {RULES_MAX} CORS rules.")
+    try:
+        check_rules(rules)
+    except InvalidCors as error:
+        raise S3Error(400, error.s3_code, str(error)) from None
     await change_configuration(store, call, {CORS: encode_rules(rules)})
     return Answer(200, [])
 
@@ -120,21 +120,8 @@ async def _rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
 def _read_rule(rule: ElementTree.Element) -> CorsRule:
     known = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
     texts = {name: tuple(each.text or "" for each in rule.findall(name)) for name in known}
-    if not texts["AllowedOrigin"] or not texts["AllowedMethod"]:
-        raise malformed_xml("A CORSRule needs an AllowedOrigin and an AllowedMethod.")
-    for method in texts["AllowedMethod"]:
-        if method not in METHODS:
-            raise invalid_request(f"Found unsupported HTTP method in CORS config: {method!r}.")
-    for name in ("AllowedOrigin", "AllowedHeader"):
-        for pattern in texts[name]:
-            if pattern.count("*") > 1:
-                raise invalid_request(f"{name} {pattern!r} has more than one *.")
-    if any("*" in name for name in texts["ExposeHeader"]):
-        raise invalid_request("ExposeHeader cannot contain a *.")
-    if len("".join(texts["ID"])) > ID_MAX:
-        raise invalid_request(f"The ID of a rule has at most {ID_MAX} characters.")
     age = child_text(rule, "MaxAgeSeconds")
-    if age is not None and not (age.isascii() and age.isdigit() and len(age) < 10):
+    if age is not None and not (age.isascii() and age.isdigit() and len(age) < 20):
         raise malformed_xml("MaxAgeSeconds must be a number.")
     return CorsRule(
         origins=texts["AllowedOrigin"],

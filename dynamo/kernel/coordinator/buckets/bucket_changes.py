@@ -26,7 +26,6 @@ from dynamo.errors import (
     NotReady,
     QuorumNotMet,
     Replaced,
-    TooLarge,
 )
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
@@ -41,14 +40,13 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import (
     CLOSING,
-    DOCUMENTS_BYTES_MAX,
     GENERATIONS_MAX,
     Bucket,
     BucketProperties,
     RetainedBucket,
     describe_name,
 )
-from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.model.bucket_limits import BucketLimits, check_configuration_size
 from dynamo.kernel.model.formats.entries import CONTESTED, KEY_MARK, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.replica.local import Handler
@@ -242,8 +240,7 @@ class BucketCoordinator:
         async def derive(state: Bucket, stamp: int) -> Bucket:
             texts = edit(state.properties)
             properties = state.properties.with_documents(stamp, texts)
-            if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
-                raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
+            check_configuration_size(properties)
             # Only the documents get the new stamp. So a node of an earlier release, which has no
             # ballot, can change other properties at the same time.
             changed = _remember(state.change(state.stamp, properties), attempt, stamp)
