@@ -130,7 +130,7 @@ def _bad() -> BadRequest:
     return BadRequest("bad_chunking", "The body is not validly chunked.")
 
 
-CRUMBS = 1024
+TINY_CHUNKS_MIN = 1024
 """Number of chunks per read above which a client is treated as sending tiny chunks."""
 
 
@@ -141,7 +141,7 @@ class Framing:
     """
 
     def __init__(self, length: int | None, limit: int) -> None:
-        self.in_crumbs = False
+        self.has_tiny_chunks = False
         """Tiny chunks are slow to decode, so the connection should then use small reads."""
         self._left = length or 0
         self._limit = limit
@@ -161,7 +161,7 @@ class Framing:
 
     def _receive_chunks(self, chunks: ChunkedBody, data: bytes) -> tuple[bytes, bytes | None]:
         pieces, rest = chunks.receive(data)
-        self.in_crumbs = self.in_crumbs or len(pieces) > CRUMBS
+        self.has_tiny_chunks = self.has_tiny_chunks or len(pieces) > TINY_CHUNKS_MIN
         body = pieces[0] if len(pieces) == 1 else b"".join(pieces)
         self._left += len(body)
         if self._left + chunks.coming > self._limit:

@@ -87,7 +87,7 @@ class FileCertificate:
         self._stamps = self._read_stamps()
         self._problem = ""
         """The last reload error, or ""."""
-        self._looked = seconds()
+        self._checked_at = seconds()
         self._context, self._expires, self._authorities = load()
 
     @property
@@ -98,12 +98,12 @@ class FileCertificate:
 
     def getContext(self) -> SSL.Context:
         now = self._seconds()
-        if now - self._looked >= LOOK_S:
-            self._looked = now
-            self._look()
+        if now - self._checked_at >= LOOK_S:
+            self._checked_at = now
+            self._reload()
         return self._context
 
-    def _look(self) -> None:
+    def _reload(self) -> None:
         """Reload the files if they have changed or the last reload failed."""
         stamps = self._read_stamps()
         if stamps == self._stamps and not self._problem:

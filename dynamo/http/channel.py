@@ -132,7 +132,7 @@ class Channel(ResponseChannel):
                 self._take_head()
         elif state is HEAD or state is WAIT:
             # Pipelined requests are served in order, one per reactor iteration.
-            self._wait_in_line(data)
+            self._buffer_pipelined(data)
         elif state is BODY:
             self._body_data(data)
         elif state is DRAIN:
@@ -142,7 +142,7 @@ class Channel(ResponseChannel):
             route = self._last_route if self._request is None else self._request.route
             stalls.watch.note(route or "Channel.dataReceived", took)
             if not self.site.for_peers:
-                self._let_others_go_first()
+                self._yield_to_others()
 
     def readConnectionLost(self) -> None:
         """Handle a half-close by the client, which may still read the response."""
@@ -258,9 +258,9 @@ class Channel(ResponseChannel):
             self.send(CONTINUE)
 
     def expect(self, size: int) -> None:
-        crumbs = self._framing is not None and self._framing.in_crumbs
+        crumbs = self._framing is not None and self._framing.has_tiny_chunks
         # Allow for chunk framing and TLS overhead.
-        self.read_at_once(self.read_bytes if crumbs else max(self.read_bytes, size + READ_BYTES))
+        self.set_read_size(self.read_bytes if crumbs else max(self.read_bytes, size + READ_BYTES))
 
     # Request headers.
 
@@ -282,11 +282,11 @@ class Channel(ResponseChannel):
             self._take_head()
         if self._end_of_input and self._state is HEAD and not self._buffer:
             if self._partial is not None:
-                self._refuse_bytes(heads.BadHead("The request headers are incomplete."))
+                self._reject_malformed(heads.BadHead("The request headers are incomplete."))
             else:
                 self._close()
 
-    def _wait_in_line(self, data: bytes) -> None:
+    def _buffer_pipelined(self, data: bytes) -> None:
         """Buffer pipelined data while an earlier request is in progress."""
         self._buffer += data
         self._count()
@@ -316,7 +316,7 @@ class Channel(ResponseChannel):
         try:
             head = heads.parse(buffer[:end])
         except BadRequest as error:
-            self._refuse_bytes(error, buffer[:end])
+            self._reject_malformed(error, buffer[:end])
             return
         self._begin(head)
 
@@ -324,7 +324,7 @@ class Channel(ResponseChannel):
         try:
             complete = partial.feed(data)
         except BadRequest as error:
-            self._refuse_bytes(error, bytes(partial.data))
+            self._reject_malformed(error, bytes(partial.data))
             return
         if complete:
             self._partial = None
@@ -332,7 +332,7 @@ class Channel(ResponseChannel):
             self._take_head()
         self._count()
 
-    def _refuse_bytes(self, error: DynamoError, block: bytes = b"") -> None:
+    def _reject_malformed(self, error: DynamoError, block: bytes = b"") -> None:
         """Respond to a malformed request and close the connection.
 
         `block` holds the bytes received so far; the path in it selects the error format.
@@ -381,7 +381,7 @@ class Channel(ResponseChannel):
             request.body = StreamingBody(length, self, self.site.budget, self.site.spool)
         else:
             self._collected = []
-            self.read_at_once(COLLECT_MAX)
+            self.set_read_size(COLLECT_MAX)
         # Feed the already received bytes first: they may be the whole body.
         if self._state is BODY:
             self._body_data(buffer)
@@ -407,7 +407,7 @@ class Channel(ResponseChannel):
             self._progressed_at = self.site.reactor.seconds()
         if rest is not None:
             if self._collected is not None:
-                self.read_at_once(self.read_bytes)
+                self.set_read_size(self.read_bytes)
             # Set the state first. The new bytes wake the handler, which may respond at once.
             self._state = WAIT
             self._deadline.clear()
@@ -477,7 +477,7 @@ class Channel(ResponseChannel):
         else:
             transport.pauseProducing()
 
-    def _let_others_go_first(self) -> None:
+    def _yield_to_others(self) -> None:
         """Pause reading until the fair queue reschedules this connection."""
         if not self._awaits_turn:
             self._awaits_turn = True
@@ -521,7 +521,7 @@ class Channel(ResponseChannel):
         if self._state is BODY:
             self._break_body(Overloaded("memory for bodies"))
         elif self._partial is not None:
-            self._refuse_bytes(Overloaded("memory for requests"))
+            self._reject_malformed(Overloaded("memory for requests"))
         else:
             self.abort()
 
@@ -572,7 +572,7 @@ class Channel(ResponseChannel):
         )
         if self._state is HEAD:
             if self._partial is not None:
-                self._refuse_bytes(silence)
+                self._reject_malformed(silence)
             else:
                 self._close()
         elif self._state is BODY:

@@ -88,7 +88,7 @@ class Connections:
         self.broken_off = 0
         self.turned_away = 0
         self._clock = clock
-        self._look_at = 0.0
+        self._scan_at = 0.0
         self._emptied: list[Deferred[None]] = []
         self._stalled: deque[Connection] = deque()
         """Stalled clients found by the last scan, in eviction order."""
@@ -105,10 +105,10 @@ class Connections:
         if len(self.open) <= self.limit:
             return True
         now = self._clock.seconds()
-        if now >= self._look_at:
-            if self._close_idle(channel) or self._break_off(1, now):
+        if now >= self._scan_at:
+            if self._close_idle(channel) or self._evict_stalled(1, now):
                 return True
-            self._look_at = now + LOOK_S
+            self._scan_at = now + LOOK_S
         self.turned_away += 1
         if len(self.open) > self.limit + GUESTS_MAX:
             channel.abort()
@@ -122,7 +122,7 @@ class Connections:
         self.open[channel] = None
         if len(self.open) <= self.limit:
             return
-        if self._clock.seconds() >= self._look_at and self._close_idle(channel):
+        if self._clock.seconds() >= self._scan_at and self._close_idle(channel):
             return
         if len(self.open) > self.limit + GUESTS_MAX:
             self.turned_away += 1
@@ -178,8 +178,8 @@ class Connections:
         """Try to free `size` bytes by disconnecting stalled clients, or else slow ones if
         `harsh`."""
         now = self._clock.seconds()
-        if not self._break_off(size, now) and harsh:
-            self._break_off(size, now, slow=True)
+        if not self._evict_stalled(size, now) and harsh:
+            self._evict_stalled(size, now, slow=True)
 
     def _close_idle(self, newcomer: Connection) -> bool:
         """Close the connections that have been idle longest. Return False if none is idle."""
@@ -195,7 +195,7 @@ class Connections:
         self.closed_idle += len(found)
         return bool(found)
 
-    def _break_off(self, size: int, now: float, slow: bool = False) -> bool:
+    def _evict_stalled(self, size: int, now: float, slow: bool = False) -> bool:
         """Disconnect up to `AT_ONCE` clients, longest stall first, to free `size` bytes.
 
         If `slow`, include clients that are making progress. Return True if any was disconnected.

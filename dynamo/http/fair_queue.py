@@ -19,7 +19,7 @@ AT_ONCE_MAX = 64
 """Maximum number of queued calls per reactor iteration."""
 
 
-class Turns:
+class FairQueue:
     """A port's FIFO queue of deferred work, run in batches of adaptive size."""
 
     def __init__(self, clock: IReactorTime) -> None:

@@ -12,7 +12,7 @@ import attrs
 from dynamo.http.browser_guard import Guard, everybody
 from dynamo.http.connections import Connections
 from dynamo.http.errors import Answer, answer_error
-from dynamo.http.fair_queue import Turns
+from dynamo.http.fair_queue import FairQueue
 from dynamo.http.spool import Spool
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
@@ -85,14 +85,14 @@ class Port:
     closing: bool = attrs.field(default=False, init=False)
     """True if each connection is to be closed after its next response."""
 
-    turns: Turns = attrs.field(init=False)
+    turns: FairQueue = attrs.field(init=False)
 
     _second: int = attrs.field(default=-1, init=False)
     _lines: dict[int, bytes] = attrs.field(factory=dict, init=False)
     """Cache for `status_line`, cleared every second."""
 
     def __attrs_post_init__(self) -> None:
-        self.turns = Turns(self.reactor)
+        self.turns = FairQueue(self.reactor)
         self.budget.add_reliever(self.connections.relieve)
 
     def date(self) -> bytes:

@@ -84,7 +84,7 @@ class StreamingBody:
         """
         if self._held < size and not self._ended and self._error is None:
             if size > SMALL_READ:
-                await self._arrive_in_room(size)
+                await self._arrive_with_lease(size)
             else:
                 await self._arrive(size)
             if self.after_wait is not None:
@@ -109,29 +109,29 @@ class StreamingBody:
         """Wait for a memory lease for up to `size` bytes of this body."""
         return await self._budget.take(min(size, self.length or size))
 
-    async def _arrive_in_room(self, size: int) -> None:
+    async def _arrive_with_lease(self, size: int) -> None:
         """Wait for `size` bytes under a memory lease. Spill to disk and release it during
         stalls."""
         spool = self._spool if size <= SLOT_BYTES else None
-        room = await self.make_room(size)
+        lease = await self.make_room(size)
         try:
             while not await self._arrive_or_pause(size, may_pause=spool is not None):
                 assert spool is not None
-                slot = await self._put_aside(spool)
+                slot = await self._spill(spool)
                 if slot is None:
                     spool = None
                     continue
                 try:
-                    room.free()
+                    lease.free()
                     await self._arrive(UNREAD_MAX)
                     if self._error is None:
-                        room = await self.make_room(size)
+                        lease = await self.make_room(size)
                         self._pieces.appendleft(await spool.read(slot))
                         self._held += slot.size
                 finally:
                     spool.free(slot)
         finally:
-            room.free()
+            lease.free()
 
     async def _arrive_or_pause(self, size: int, *, may_pause: bool) -> bool:
         """Wait for `size` bytes or the end of the body. Return False if the client stalls first."""
@@ -140,21 +140,21 @@ class StreamingBody:
         try:
             await self._arrive(size)
         finally:
-            self._budget.unwatch(self._look_for_pause)
+            self._budget.unwatch(self._check_stall)
         return self._held >= size or self._ended or self._error is not None
 
     def _watch(self) -> None:
         self._seen = self._held
-        self._budget.watch(self._look_for_pause)
+        self._budget.watch(self._check_stall)
 
-    def _look_for_pause(self) -> bool:
+    def _check_stall(self) -> bool:
         if self._held != self._seen:
             self._watch()
             return False
         self._wake()
         return True
 
-    async def _put_aside(self, spool: Spool) -> Slot | None:
+    async def _spill(self, spool: Spool) -> Slot | None:
         """Move the buffered bytes to the spool. Return None if that fails."""
         slot = await spool.put(list(self._pieces))
         if slot is not None:

@@ -125,7 +125,7 @@ class ResponseChannel(Protocol):
         """The default socket read size for this port."""
         return PEER_READ_BYTES if self.site.for_peers else READ_BYTES
 
-    def read_at_once(self, size: int) -> None:
+    def set_read_size(self, size: int) -> None:
         """Set the socket read size. Large reads are faster; small ones bound memory and CPU
         time."""
         if self._tcp is not None:

@@ -64,7 +64,7 @@ class Router:
         site = request.site
         request.begun = site.reactor.seconds()
         if (request.channel.guest or site.budget.is_full) and request.path not in ALWAYS:
-            _turn_away(request)
+            _reject_overloaded(request)
             return
         app: ApiRoutes | None = None
         result: Any
@@ -152,7 +152,7 @@ def _answer(result: Any, request: Request, handlers: Handlers) -> None:
     _answer(result, request, handlers)
 
 
-def _turn_away(request: Request) -> None:
+def _reject_overloaded(request: Request) -> None:
     """Respond with 503 when the port is out of connections or memory."""
     if request.channel.guest:
         request.answer_error(Overloaded("connection table"))

@@ -115,7 +115,7 @@ class MemoryBudget:
         self._lent: dict[Callable[[], None], float] = {}
         self._watched: dict[Callable[[], bool], float] = {}
         """The callbacks of `watch`, and the time at which each is due."""
-        self._looking: IDelayedCall | None = None
+        self._stall_timer: IDelayedCall | None = None
         self._freeing_since = 0.0
         self._last_first = False
 
@@ -164,13 +164,13 @@ class MemoryBudget:
         The callback returns True if it releases memory.
         """
         self._watched[paused] = self._clock.seconds() + seconds
-        if self._looking is None and len(self._watched) > WATCHED_MIN:
-            self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
+        if self._stall_timer is None and len(self._watched) > WATCHED_MIN:
+            self._stall_timer = self._clock.callLater(PAUSE_S, self._check_stalls)
 
     def unwatch(self, paused: Callable[[], bool]) -> None:
         self._watched.pop(paused, None)
 
-    def _look_for_pauses(self) -> None:
+    def _check_stalls(self) -> None:
         now, is_freed = self._clock.seconds(), False
         for paused in list(self._watched):
             if self._watched.get(paused, now + 1) <= now:
@@ -178,9 +178,9 @@ class MemoryBudget:
                 is_freed |= paused()
         if is_freed:
             self._clock.callLater(PAUSE_S / 2, self.after_pauses)
-        self._looking = None
+        self._stall_timer = None
         if len(self._watched) > WATCHED_MIN:
-            self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
+            self._stall_timer = self._clock.callLater(PAUSE_S, self._check_stalls)
 
     def try_take(self, size: int) -> MemoryLease | None:
         """Reserve memory without waiting. Return None if unavailable or other streams are
@@ -197,9 +197,9 @@ class MemoryBudget:
 
     async def take(self, size: int) -> MemoryLease:
         """Reserve memory, waiting if necessary. Raise `Overloaded` on timeout or a full queue."""
-        room = self.try_take(size)
-        if room is not None:
-            return room
+        lease = self.try_take(size)
+        if lease is not None:
+            return lease
         if len(self._waiting) >= WAITING_MAX:
             self.refused += 1
             raise Overloaded("memory for bodies")

@@ -26,7 +26,7 @@ NAMES_MAX = 100
 log = make_logger()
 
 
-class TurnWatch:
+class StallMonitor:
     """Counts and logs calls that block the reactor."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class TurnWatch:
         self._unlogged = 0
 
 
-watch = TurnWatch()
+watch = StallMonitor()
 
 
 def timed(function: Callable[P, None]) -> Callable[P, None]:

@@ -38,14 +38,14 @@ READY_S = 60.0
 SETTLE_S = 120.0
 """Timeout after the last fault for all nodes to restart and all requests to complete."""
 
-LOOK_S = 0.5
+POLL_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
 OPERATIONS, OPERATIONS_BESIDE_RACES = 300, 60
 RACES_SHARE = 0.3
 READERS_SHARE = 0.6
-HINTS_ALONE_SHARE = 0.2
+HINTS_ONLY_SHARE = 0.2
 CHANGES_SHARE = 0.5
-READS_MEND_SHARE = 0.5
+READ_REPAIR_SHARE = 0.5
 REBORN_SHARE = 0.15
 PROCESSES_SHARE = 0.25
 DISKS_SHARES = {False: 0.3, True: 0.7}
@@ -103,7 +103,7 @@ def plan_with_codes(seed: int) -> Plan:
 
 def plan_with_retries(seed: int) -> Plan:
     """Generate a retry-heavy plan (`dynamo.sim.clients.retries`)."""
-    return _with_readers(retries.draw(seed, links=hints_alone(seed)))
+    return _with_readers(retries.draw(seed, links=hints_only(seed)))
 
 
 def _with_readers(drawn: Plan) -> Plan:
@@ -119,10 +119,10 @@ def _plan_for_processes(seed: int, size: int, seconds: float, *, with_disks: boo
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
     drawn = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
     names = [f"n{number}" for number in range(1, drawn.size + 1)]
-    drawn = hosts.spread(rng, drawn, names, links=hints_alone(seed))
+    drawn = hosts.spread(rng, drawn, names, links=hints_only(seed))
     if not with_disks:
         return drawn
-    return host_disks.draw(Random(f"{seed}:disks"), drawn, names, links=hints_alone(seed))
+    return host_disks.draw(Random(f"{seed}:disks"), drawn, names, links=hints_only(seed))
 
 
 def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Plan:
@@ -134,7 +134,7 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         founders = min(size, MEMBERS_MAX)
         size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
-    stage = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_alone(seed))
+    stage = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_only(seed))
     scenes = _scenes(stage)
     drawn = _faults(stage, scenes)
     operations = _operations(stage, scenes, drawn)
@@ -195,7 +195,7 @@ def _faults(stage: _RunStage, scenes: Script | None) -> tuple[PlannedFault, ...]
         kinds = LINK_KINDS if stage.links else FAILURES
         drawn = faults.draw(stage.dice("faults"), names=names, seconds=seconds, kinds=kinds)
         if stage.founders:
-            drawn = _amid(stage, drawn)
+            drawn = _add_ring_changes(stage, drawn)
     drawn += faults.draw_around_flips(stage.dice("apart"), drawn, names=names)
     last = stage.dice("last")
     return drawn + faults.draw_last(last, names=names, seconds=seconds, links=stage.links)
@@ -226,7 +226,9 @@ def _operations(
     return in_order(found, seconds)
 
 
-def _amid(stage: _RunStage, drawn: tuple[PlannedFault, ...]) -> tuple[PlannedFault, ...]:
+def _add_ring_changes(
+    stage: _RunStage, drawn: tuple[PlannedFault, ...]
+) -> tuple[PlannedFault, ...]:
     """Generate ring changes, and merge in all, half or none of the faults in `drawn`."""
     rng = stage.dice("changes")
     kept = tuple([fault for fault in drawn if rng.random() < 0.5])
@@ -264,21 +266,21 @@ def has_races(seed: int) -> bool:
     return Random(f"{seed}:conditions").random() < RACES_SHARE
 
 
-def hints_alone(seed: int) -> bool:
+def hints_only(seed: int) -> bool:
     """Return whether this run disables anti-entropy, which would mask lost hints.
 
     Such runs have only network faults, since recovery from a crash may require anti-entropy.
     """
-    return Random(f"{seed}:repair").random() < HINTS_ALONE_SHARE
+    return Random(f"{seed}:repair").random() < HINTS_ONLY_SHARE
 
 
-def reads_mend(seed: int) -> bool:
+def checks_read_repair(seed: int) -> bool:
     """Return whether the final checks test read repair rather than anti-entropy.
 
     Each mechanism would mask a failure of the other.
     """
     share = Random(f"{seed}:reads mend").random()
-    return share < READS_MEND_SHARE and not hints_alone(seed)
+    return share < READ_REPAIR_SHARE and not hints_only(seed)
 
 
 def settings(seed: int) -> dict[str, dict[str, Any]]:
@@ -297,7 +299,7 @@ def settings(seed: int) -> dict[str, dict[str, Any]]:
             "deleted_bucket_grace": Random(f"{seed}:grace").choice((0.0, 1.0, 4.0)),
         },
         "repair": {
-            "interval": 3600.0 if hints_alone(seed) else 10.0,
+            "interval": 3600.0 if hints_only(seed) else 10.0,
             "scrub_interval": rng.choice((10.0, 30.0)),
         },
     }
@@ -362,9 +364,9 @@ class _Run:
         history = History()
         self._clients = Clients(world, plan, history)
         self._oracle = Oracle(
-            world, history, tally, self._clients, hints_alone=hints_alone(plan.seed)
+            world, history, tally, self._clients, hints_only=hints_only(plan.seed)
         )
-        self._oracle.reads_mend = reads_mend(plan.seed)
+        self._oracle.checks_read_repair = checks_read_repair(plan.seed)
         self._notes = history.watcher = Observations(world, tally, history.watcher)
         self._faults = Faults(world, self._oracle)
         self._settled_after = 0.0
@@ -406,7 +408,7 @@ class _Run:
         return ""
 
     def _ready(self) -> bool:
-        if self._world.run_until(lambda: not self._why_not_ready(), LOOK_S, READY_S):
+        if self._world.run_until(lambda: not self._why_not_ready(), POLL_S, READY_S):
             self._world.trace.add("sim", "the cluster is ready")
             return True
         told = f"The new cluster was not ready after {READY_S:g} s. {self._why_not_ready()}"
@@ -415,7 +417,7 @@ class _Run:
 
     def _settle(self) -> None:
         world, began = self._world, self._world.schedule.now
-        if world.run_until(lambda: self._clients.idle() and self._faults.calm, LOOK_S, SETTLE_S):
+        if world.run_until(lambda: self._clients.idle() and self._faults.calm, POLL_S, SETTLE_S):
             self._oracle.settle(self._faults.release, self._faults.rot)
         else:
             why = "A client is still waiting for an answer."
@@ -424,4 +426,4 @@ class _Run:
             told = f"Not settled {SETTLE_S:g} s after the last fault. {why}"
             self._tally.broken("I6", world.elapsed(), told)
         self._settled_after = world.schedule.now - began
-        self._notes.tell_violations()
+        self._notes.trace_violations()

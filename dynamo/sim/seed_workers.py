@@ -59,7 +59,7 @@ def over_seeds(
     children: list[_Child] = []
     try:
         for _ in range(jobs):
-            children += _hire(work, begin, left)
+            children += _start_worker(work, begin, left)
         while children:
             wait([child.pipe for child in children], timeout=1.0)
             for child in list(children):
@@ -69,7 +69,7 @@ def over_seeds(
                 yield result
                 if not child.process.is_alive() or child.pipe.closed:
                     children.remove(child)
-                    children += _hire(work, begin, left)
+                    children += _start_worker(work, begin, left)
                 elif (seed := next(left, None)) is not None:
                     _give(child, seed)
                 else:
@@ -82,13 +82,13 @@ def over_seeds(
             child.process.join()
 
 
-def _hire(work: Work, begin: Callable[[], object], left: Iterator[int]) -> list[_Child]:
+def _start_worker(work: Work, begin: Callable[[], object], left: Iterator[int]) -> list[_Child]:
     """Start a worker on the next seed. Return it in a list, which is empty if no seed is left."""
     seed = next(left, None)
     if seed is None:
         return []
     here, there = _spawn.Pipe()
-    process = _spawn.Process(target=_live, args=(there, work, begin), daemon=True)
+    process = _spawn.Process(target=_worker_main, args=(there, work, begin), daemon=True)
     with _interrupts_held_back():
         process.start()
     there.close()
@@ -136,7 +136,7 @@ def _heard(child: _Child, limit: float) -> Any:
     return None
 
 
-def _live(pipe: Connection, work: Work, begin: Callable[[], object]) -> None:
+def _worker_main(pipe: Connection, work: Work, begin: Callable[[], object]) -> None:
     # The parent stops its children itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     begin()

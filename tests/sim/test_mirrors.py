@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.mirrors.scenario import BadDays
-from dynamo.sim.mirrors.sites import BrokenPromise
+from dynamo.sim.mirrors.scenario import MirrorRun
+from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.patch import applied
 
@@ -21,7 +21,7 @@ FINDING = {
     "seed", [1, 2, 4, 19, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 50))]
 )
 def test_no_content_is_lost_on_bad_days(seed):
-    days = BadDays(seed)
+    days = MirrorRun(seed)
     days.play()
     assert days.happened["changes"] >= 10
 
@@ -29,5 +29,5 @@ def test_no_content_is_lost_on_bad_days(seed):
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_seed_finds_a_careless_mirror(mutant):
     seed, words = FINDING[mutant.name]
-    with applied(mutant), pytest.raises(BrokenPromise, match=words):
-        BadDays(seed).play()
+    with applied(mutant), pytest.raises(MirrorViolation, match=words):
+        MirrorRun(seed).play()

@@ -171,9 +171,9 @@ def test_a_scrub_that_does_nothing_is_found(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("reads_mend", [True, False])
+@pytest.mark.parametrize("checks_read_repair", [True, False])
 def test_some_runs_leave_repairs_to_anti_entropy(
-    monkeypatch: pytest.MonkeyPatch, reads_mend: bool
+    monkeypatch: pytest.MonkeyPatch, checks_read_repair: bool
 ) -> None:
     """Hints for a killed node are not stored here.
 
@@ -185,7 +185,7 @@ def test_some_runs_leave_repairs_to_anti_entropy(
     def away(world: World, oracle: Oracle) -> None:
         world.schedule.callLater(3.9, world.kill, "n5")
         world.schedule.callLater(5.9, world.start, "n5")
-        oracle.reads_mend = reads_mend
+        oracle.checks_read_repair = checks_read_repair
 
     def forget(self: ReplicaFanOut, owner: str, ring: RingWrite, **_: bool) -> None:
         pass
@@ -196,7 +196,7 @@ def test_some_runs_leave_repairs_to_anti_entropy(
     monkeypatch.setattr(ReplicaFanOut, "_stand_in_for", forget)
     monkeypatch.setattr(PendingHintChecks, "readable", readable)
     assert run_is_broken(away) == set()
-    assert bool(asked) == reads_mend
+    assert bool(asked) == checks_read_repair
 
 
 def run_is_broken(fault: Any = None) -> set[str]:

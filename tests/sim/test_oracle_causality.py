@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from dynamo.sim.oracle import causality
-from dynamo.sim.world.history import Farewell, Outcome, Write
+from dynamo.sim.world.history import Disconnect, Outcome, Write
 
 
 def never(u: Write, v: Write) -> bool:
@@ -71,7 +71,7 @@ def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> N
     blind = write("b", 0, 1, seen=None, deletes=True, outcome="unknown")
     soon, later = write("c", 1.5, 1.7), write("d", 2.5, 3)
     assert names(causality.owed([blind, soon, later])) == ["d"]
-    blind.farewell = Farewell()
+    blind.farewell = Disconnect()
     assert names(causality.owed([blind, soon, later])) == []
     blind.farewell.at = 1.2
     assert names(causality.owed([blind, soon, later])) == ["d"]
@@ -127,7 +127,7 @@ def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
     assert causality.surely_there([a, delete], 4, 5) is None
     again = write("b", 6, 7)
     assert causality.surely_there([a, delete, again], 8, 9) is again
-    delete.outcome, delete.farewell = "unknown", Farewell(5.5)
+    delete.outcome, delete.farewell = "unknown", Disconnect(5.5)
     assert causality.surely_there([a, delete, again], 8, 9) is None
     delete.farewell.at = 3.5
     assert causality.surely_there([a, delete, again], 8, 9) is again

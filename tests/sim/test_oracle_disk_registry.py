@@ -194,7 +194,7 @@ def test_a_write_that_only_a_lost_disk_had_is_excused() -> None:
     drives.keep("n1", both, key="l")
     drives.keep("n2", both, key="l")
     drives.registry.reread("n1", Spoilt())
-    assert drives.registry.losses.unkeepable == {"w1"}
+    assert drives.registry.losses.lost_writes == {"w1"}
     assert drives.registry.losses.lost == {drives.row(): [{"n1": 1}]}
     assert drives.registry.holders((drives.row("l"), "n1", 1)) == ["n2"]
     drives.keep("n1", both, key="l")

@@ -10,7 +10,7 @@ import pytest
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.row_codec import STATE
 from dynamo.sim.oracle.operations import CALM_S, OperationChecks
-from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Write
+from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, Outcomes, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
 
 CALM = 100.0
@@ -42,7 +42,7 @@ class Run(Drives):
 
     def read(self, shown: str, begun: float, ended: float, **more: Any) -> None:
         ids = frozenset(shown.split())
-        self.live.read(ReadRow("strict", "k", 0, "n2", begun, ended, ids, **more))
+        self.live.read(ObservedRead("strict", "k", 0, "n2", begun, ended, ids, **more))
 
 
 def test_an_acknowledged_write_on_too_few_disks_is_a_violation() -> None:
@@ -243,14 +243,14 @@ def test_files_of_a_deleted_bucket_must_not_return_in_a_new_one_of_its_name() ->
     """
     for alone, begun, told in ((True, 40, ["I3"]), (True, 20.5, []), (False, 40, [])):
         run = Run()
-        run.nodes.is_whole, run.nodes.whole_since = lambda: True, 0.0
+        run.nodes.is_whole, run.nodes.recovered_since = lambda: True, 0.0
         gone = STATE.encode(b"b", MADE.delete(2))
         for name in ("n1", "n2"):
             run.commit(name, "buckets", b"b", None, gone)
         old, new = run.did("w1", 0, 1), run.did("w2", 20, 22)
         run.history.at["b", "k"] = [old, new]
         run.live.changed(BucketChange("b", True, 20.0, 21.0, "acked", alone))
-        run.live.read(ReadRow("b", "k", 0, "n2", begun, begun + 1, frozenset(("w2",))))
+        run.live.read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w2",))))
         assert run.broken() == []
-        run.live.read(ReadRow("b", "k", 0, "n2", begun, begun + 1, frozenset(("w1",))))
+        run.live.read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w1",))))
         assert run.broken() == told

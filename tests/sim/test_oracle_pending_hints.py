@@ -49,7 +49,7 @@ def test_a_version_that_every_owner_has_is_in_every_read(
     """Invariant I9 with R=1. It holds while all nodes see each other."""
     run = Run()
     on_disks(run, *disks)
-    run.nodes.is_well, run.nodes.well_since = lambda entry: well, 100.0
+    run.nodes.is_well, run.nodes.all_up_since = lambda entry: well, 100.0
     run.read("w1", LATER, LATER + 1, r=1)
     assert run.broken() == []
     run.read("", LATER, LATER + 1, r=1)
@@ -71,12 +71,12 @@ def test_a_write_of_a_quorum_is_shown_as_soon_as_all_nodes_are_back() -> None:
     run = Run()
     on_disks(run, "n1")
     checks = returned(run)
-    checks._abreast(shown("w1", 2), set())
-    checks._abreast(shown("w1", 2, newest=True), set())
-    checks._abreast(shown("", 1), set())
+    checks._check_current(shown("w1", 2), set())
+    checks._check_current(shown("w1", 2, newest=True), set())
+    checks._check_current(shown("", 1), set())
     assert run.broken() == []
-    checks._abreast(shown("", 2), set())
-    checks._abreast(shown("", 2, newest=True), set())
+    checks._check_current(shown("", 2), set())
+    checks._check_current(shown("", 2, newest=True), set())
     assert run.broken() == ["I1", "I1"]
 
 
@@ -106,7 +106,7 @@ def test_an_owner_with_a_pending_hint_must_not_answer_that_a_file_is_missing(
     run.commit(holder, "hints", place, None, hint)
     (write,) = run.history.at["strict", "k"]
     assert returned(run, now)._is_known_of(write) == known
-    returned(run, now)._abreast(shown("", 1), {write.id} if known else set())
+    returned(run, now)._check_current(shown("", 1), {write.id} if known else set())
     assert run.broken() == (["I1"] if known else [])
 
 
@@ -140,9 +140,9 @@ def test_a_replaced_version_is_not_shown_once_all_nodes_are_back() -> None:
     run = Run()
     run.did("w1", 0, 1)
     run.did("w2", 2, 3, seen=("w1",))
-    returned(run)._abreast(shown("w2", 2), set())
+    returned(run)._check_current(shown("w2", 2), set())
     assert run.broken() == []
-    returned(run)._abreast(shown("w1 w2", 2), set())
+    returned(run)._check_current(shown("w1 w2", 2), set())
     assert run.broken() == ["I3"]
 
 

@@ -19,7 +19,7 @@ from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentChecks
 from dynamo.sim.oracle.ring_changes import RingChecks
-from dynamo.sim.world.history import ReadRow
+from dynamo.sim.world.history import ObservedRead
 from dynamo.sim.world.schedule import START_S
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
@@ -47,7 +47,7 @@ def rest(run: Run, **more: Any) -> QuiescentChecks:
 def judge(run: Run, shown: str, bucket: str = "strict") -> list[str]:
     """Return the violations of this read at rest."""
     before = len(run.broken())
-    read = ReadRow(bucket, "k", 0, "n1", 90, 91, frozenset(shown.split()), r=1)
+    read = ObservedRead(bucket, "k", 0, "n1", 90, 91, frozenset(shown.split()), r=1)
     rest(run).judge(read)
     return run.broken()[before:]
 
@@ -60,7 +60,7 @@ def test_an_acknowledged_version_that_is_not_shown_is_a_violation() -> None:
     run.did("w3", 2, 3)
     assert judge(run, "w2 w3") == []
     assert judge(run, "w2") == ["I1"]
-    run.registry.losses.unkeepable.add("w3")
+    run.registry.losses.lost_writes.add("w3")
     assert judge(run, "w2") == []
     assert run.live.excused == {"disk lost": 1}
 
@@ -148,7 +148,7 @@ def test_without_anti_entropy_one_owner_may_have_a_purged_tombstone_again() -> N
     draft = run.write("w1")
     run.keep("n1", tombstone)
     run.keep("n2", Record())
-    alone = rest(run, hints_alone=True)
+    alone = rest(run, hints_only=True)
     assert alone.unequal([run.row()]) == [run.row()], "it was never purged"
     run.drop("n1")
     run.keep("n1", tombstone)

@@ -111,7 +111,7 @@ def test_a_leaving_node_must_not_be_the_only_one_with_a_write() -> None:
         assert list(run.world.absent) == ["n1"]
         assert "n1" not in run.registry.mirrors
         assert run.broken() == ([] if removed else ["I16"])
-        assert bool(run.registry.losses.unkeepable) == bool(removed)
+        assert bool(run.registry.losses.lost_writes) == bool(removed)
 
 
 def test_a_leaving_node_may_have_copies_that_others_have_too() -> None:
@@ -216,13 +216,13 @@ def test_a_new_owner_must_have_a_key_when_reads_switch_to_the_new_ring() -> None
     Data that only unreachable nodes have is excepted.
     """
     run = moved("n1")
-    run.rings.moving.go_over(COMING, {"n4"})
-    run.rings.moving.go_over(COMING, {"n1"})
+    run.rings.moving.check_read_switch(COMING, {"n4"})
+    run.rings.moving.check_read_switch(COMING, {"n1"})
     run.rings.moving.before = 500.0
-    run.rings.moving.go_over(COMING, set())
+    run.rings.moving.check_read_switch(COMING, set())
     assert run.broken() == []
     run.rings.moving.before = 2000.0
-    run.rings.moving.go_over(COMING, set())
+    run.rings.moving.check_read_switch(COMING, set())
     assert run.broken() == ["I16"]
 
 
@@ -243,7 +243,7 @@ def test_writes_may_use_the_old_ring_while_a_live_node_still_uses_it() -> None:
 def test_a_node_that_was_down_must_have_everything_once_it_has_recovered() -> None:
     for then, told in (("nothing", ["I16"]), ("refill", []), ("has", []), ("wiped", [])):
         run = moved("n1", "n2", "n3")
-        run.rings.moving.go_over(COMING, {"n4"})
+        run.rings.moving.check_read_switch(COMING, {"n4"})
         run.adopt(GOING, "n1", "n2", "n3")
         before = len(run.broken())
         run.identities["n4"].refilling = then == "refill"
@@ -261,16 +261,16 @@ def test_hints_for_absent_owners_must_reach_the_new_owners() -> None:
     run = moved("n1")
     run.keep("n1", put(Record(), run.write("w2", "l")), key="l")
     run.note("n1", "n2", "l")
-    run.rings.moving.go_over(COMING, {"n1"})
+    run.rings.moving.check_read_switch(COMING, {"n1"})
     run.rings.moving.before = 500.0
-    run.rings.moving.go_over(COMING, {"n2"})
+    run.rings.moving.check_read_switch(COMING, {"n2"})
     assert run.broken() == []
     run.rings.moving.before = 2000.0
     run.put("n2", "n3", "n4")
-    run.rings.moving.go_over(COMING, {"n2", "n3"})
+    run.rings.moving.check_read_switch(COMING, {"n2", "n3"})
     assert run.broken() == ["I16"]
     run.keep("n4", put(Record(), run.write("w2", "l")), key="l")
-    run.rings.moving.go_over(COMING, {"n2", "n3"})
+    run.rings.moving.check_read_switch(COMING, {"n2", "n3"})
     assert run.broken() == ["I16"]
 
 

@@ -17,7 +17,7 @@ from dynamo.sim.world.plan import Plan, PlannedFault
 from tests.support.sim_probe import Bench
 
 NAMES = ["n1", "n2", "n3", "n4", "n5", "n6"]
-SEED = next(s for s in range(1, 50) if running.changes(s) and not running.hints_alone(s))
+SEED = next(s for s in range(1, 50) if running.changes(s) and not running.hints_only(s))
 
 
 def changed(

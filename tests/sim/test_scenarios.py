@@ -12,7 +12,7 @@ from dynamo.sim.faults import scenarios
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.faults.scenarios import PARTITIONS, SITUATIONS, STAGED_SHARES, situation
-from dynamo.sim.run import changes, hints_alone, plan
+from dynamo.sim.run import changes, hints_only, plan
 from dynamo.sim.world.plan import Script
 from dynamo.sim.world.world import World
 
@@ -114,7 +114,7 @@ def test_ring_changes_are_requested_while_a_disk_is_stalled() -> None:
 
 
 def test_a_plan_includes_the_scenario_of_its_seed() -> None:
-    seeds = {situation(s, changes(s)): s for s in range(60, 0, -1) if not hints_alone(s)}
+    seeds = {situation(s, changes(s)): s for s in range(60, 0, -1) if not hints_only(s)}
     for what, seed in seeds.items():
         made = plan(seed)
         numbers = [operation.number for operation in made.operations]

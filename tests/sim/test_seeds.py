@@ -32,7 +32,8 @@ def test_a_seed_violates_no_invariant(seed: int) -> None:
 def test_the_few_seeds_are_of_different_kinds() -> None:
     """The ring changes in one of them. Hints, reads or anti-entropy repair the copies."""
     kinds = [
-        (running.changes(seed), running.hints_alone(seed), running.reads_mend(seed)) for seed in FEW
+        (running.changes(seed), running.hints_only(seed), running.checks_read_repair(seed))
+        for seed in FEW
     ]
     assert len(set(kinds)) == len(FEW)
 

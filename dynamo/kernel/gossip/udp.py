@@ -170,7 +170,7 @@ class GossipProtocol(DatagramProtocol):
         self._at_once += 1
         if self._at_once >= AT_ONCE_MAX:
             self._at_once = 0
-            self._give_way()
+            self._yield_to_reactor()
         self.bytes["in"] += len(datagram)
         try:
             message = self._codec.decode(datagram)
@@ -242,7 +242,7 @@ class GossipProtocol(DatagramProtocol):
         self._was_losing = is_losing
         self.dropped["overflow"] = lost
 
-    def _give_way(self) -> None:
+    def _yield_to_reactor(self) -> None:
         """Yield to the reactor before reading more datagrams.
 
         Twisted reads up to 256 KiB per event, which a flood of empty datagrams never reaches.
@@ -296,13 +296,13 @@ class GossipProtocol(DatagramProtocol):
             case ProbeByStream():
                 asked = self._host.probe(effect)
                 asked.addCallback(self._streamed, effect.number)
-                asked.addErrback(_unforeseen)
+                asked.addErrback(_log_failure)
             case ExchangeState():
                 answered = self._host.exchange_state(effect, self.state())
                 answered.addCallbacks(
                     self.receive_state, lambda _: None, callbackArgs=(effect.address,)
                 )
-                answered.addErrback(_unforeseen)
+                answered.addErrback(_log_failure)
             case MemberChanged():
                 self._host.member_changed(effect)
             case OperatorNotice():
@@ -374,5 +374,5 @@ def _count_overflows(port: object) -> int:
     return 0
 
 
-def _unforeseen(failure: Failure) -> None:
+def _log_failure(failure: Failure) -> None:
     log.failure("A step of the gossip protocol failed", failure=failure)

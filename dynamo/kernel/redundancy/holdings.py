@@ -52,9 +52,9 @@ def read_page(
     rows: list[tuple[bytes, list[ReferencedFile]]] = []
     chunks = 0
     if table == FRAGMENTS:
-        walk = _walk_fragments(view, bucket_id, start)
+        walk = _scan_fragments(view, bucket_id, start)
     else:
-        walk = _walk_records(view, table, bucket_id, start, checks_bodies)
+        walk = _scan_records(view, table, bucket_id, start, checks_bodies)
     for position, files, count in walk:
         if len(rows) >= PAGE_ROWS or chunks >= PAGE_CHUNKS:
             return FilePage(rows, position)
@@ -67,7 +67,7 @@ _Rows = Iterator[tuple[bytes, list[ReferencedFile], int]]
 """The position of each row, its files, and their length in chunks."""
 
 
-def _walk_records(
+def _scan_records(
     view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
 ) -> _Rows:
     for key, data in row_keys.walk(view, table, bucket_id, start):
@@ -84,7 +84,7 @@ def _walk_records(
         yield key, files, sum(len(version.chunks) for version in large)
 
 
-def _walk_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
+def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
     for row in fragment_rows.rows_under(view, bucket_id, start):
         if (fragment := fragment_rows.read_sound_row(view, row)) is None:
             yield row, [ReferencedFile(FileRef(bucket_id, b""))], 0

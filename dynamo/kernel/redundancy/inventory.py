@@ -143,9 +143,9 @@ class Inventory(Task):
         if running.folder < 256:
             await self._compare_folder(running)
         elif running.ranges is None or running.placement != self._placement():
-            await self._plan_walk(running)
+            await self._plan_scan(running)
         elif running.ranges:
-            await self._walk(running, running.ranges)
+            await self._scan_page(running, running.ranges)
         else:
             running.duration_s = self._clock.seconds() - running.began
             self.last, self._running = running, None
@@ -193,7 +193,7 @@ class Inventory(Task):
         first = next(view.keys("refs", bytes([folder])), b"")[:1]
         return [row for row, _ in view.scan("refs", first, after_prefix(first))] if first else []
 
-    async def _plan_walk(self, running: InventoryPass) -> None:
+    async def _plan_scan(self, running: InventoryPass) -> None:
         running.placement, running.damage = self._placement(), self._repair.found
         running.has_damage = running.has_absent or self._repair.has_damage
         running.findings, running.lost, running.ranges = {}, {}, None
@@ -206,7 +206,9 @@ class Inventory(Task):
         running.inspected = {name: reply.boot for name, reply in sorted(replies.items())}
         running.ranges = ranges
 
-    async def _walk(self, running: InventoryPass, ranges: list[tuple[bytes, str, bytes]]) -> None:
+    async def _scan_page(
+        self, running: InventoryPass, ranges: list[tuple[bytes, str, bytes]]
+    ) -> None:
         bucket_id, table, start = ranges[-1]
         read = partial(self._read_suspects, running.has_damage, table, bucket_id, start)
         damaged, coded, following = await self._records.preloader.call(read)

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Ending, HttpClient, Response
-from dynamo.sim.world.history import FileId, History, Memory, Outcomes, ReadRow, path
+from dynamo.sim.world.history import FileId, History, Memory, ObservedRead, Outcomes, path
 from dynamo.sim.world.plan import Operation
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
@@ -44,7 +44,7 @@ class SimulatedClient:
         if not operation.again or (answer.status and answer.status < 500):
             return answer
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        second = await self._request(operation, requests.second_try(request))
+        second = await self._request(operation, requests.second_attempt(request))
         farewell = second.farewell or answer.farewell
         if farewell is not None and farewell is not answer.farewell:
             farewell.earlier = answer.farewell
@@ -100,9 +100,9 @@ class SimulatedClient:
         shown: frozenset[str],
         context: str,
         newest: bool = False,
-    ) -> ReadRow:
+    ) -> ObservedRead:
         """Record the result of a read, and save its causal context for later writes."""
-        read = ReadRow(
+        read = ObservedRead(
             *operation.file,
             self.number,
             operation.entry,

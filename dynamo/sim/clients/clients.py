@@ -20,7 +20,7 @@ from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.operations import OPERATIONS, list_versions, read_key
 from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.world.history import FileId, History, ReadRow, VersionListing
+from dynamo.sim.world.history import FileId, History, ObservedRead, VersionListing
 from dynamo.sim.world.plan import Operation, Plan
 from dynamo.sim.world.world import World
 
@@ -78,14 +78,14 @@ class Clients:
         """Send a request that is not in the plan, from the first client."""
         return self._clients[0].ask(node, request)
 
-    async def ask_anew(self, node: str, request: bytes) -> Response:
+    async def ask_reconnecting(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, retrying once on a stale keep-alive connection."""
         answer = await self.ask(node, request)
         return await self.ask(node, request) if answer.stale else answer
 
     def answer(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, and advance virtual time until it completes."""
-        return self._world.schedule.wait(self.ask_anew(node, request))
+        return self._world.schedule.wait(self.ask_reconnecting(node, request))
 
     def complete(self, number: int, kind: str, node: str, file: FileId, of: int = 0) -> None:
         """Run an unplanned operation to completion, advancing virtual time."""
@@ -93,7 +93,9 @@ class Clients:
         schedule = self._world.schedule
         schedule.run_while(lambda: not self.idle(), schedule.now + 60.0)
 
-    async def look(self, node: str, file: FileId, options: dict[str, str]) -> ReadRow | Response:
+    async def look(
+        self, node: str, file: FileId, options: dict[str, str]
+    ) -> ObservedRead | Response:
         """Read all siblings of a key for the oracle. Return the response if it is an error."""
         operation = _unplanned("get", node, file, options=options)
         return await read_key(self._clients[0], operation, True)

@@ -44,7 +44,7 @@ def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[
     )
 
 
-class ToldChange(msgspec.Struct, frozen=True):
+class ReceivedChange(msgspec.Struct, frozen=True):
     """A change feed entry as received by a reader."""
 
     key: str
@@ -54,7 +54,7 @@ class ToldChange(msgspec.Struct, frozen=True):
 
 
 class _Page(msgspec.Struct):
-    changes: list[ToldChange]
+    changes: list[ReceivedChange]
     next: str
     more: bool
 
@@ -62,7 +62,7 @@ class _Page(msgspec.Struct):
 class SimulatedReader:
     def __init__(self, world: World, planned: PlannedReader, number: int) -> None:
         self.world, self.planned, self.number = world, planned, number
-        self.reports: list[ToldChange] = []
+        self.reports: list[ReceivedChange] = []
         """All received changes, in order of arrival."""
         self.began: float | None = None
         """When the reader obtained its first feed position."""

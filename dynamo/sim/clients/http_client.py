@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.python.failure import Failure
 
-from dynamo.sim.world.history import Farewell
+from dynamo.sim.world.history import Disconnect
 from dynamo.sim.world.reactor import Reactor
 
 LOOK_S = 0.25
@@ -55,7 +55,7 @@ class Response:
     again: bool = False
     """True if an earlier, failed attempt may also have reached a node."""
 
-    farewell: Farewell | None = None
+    farewell: Disconnect | None = None
     """The client's disconnect, if it timed out."""
 
     def header(self, name: bytes) -> str:
@@ -86,7 +86,7 @@ class HttpClient:
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
-        self._idle: dict[tuple[str, int], list[_Line]] = {}
+        self._idle: dict[tuple[str, int], list[_Connection]] = {}
 
     def ask(
         self,
@@ -106,15 +106,17 @@ class HttpClient:
         if idle:
             line = idle.pop()
         else:
-            line = _Line(self._reactor, idle)
+            line = _Connection(self._reactor, idle)
             line.connect(address, seconds)
-        asked = _Asked(request, head, ending, self._reactor.callLater(seconds, line.give_up))
+        asked = _PendingRequest(
+            request, head, ending, self._reactor.callLater(seconds, line.give_up)
+        )
         line.carry(asked)
         return asked.answer
 
 
 @attrs.define(eq=False)
-class _Asked:
+class _PendingRequest:
     """A pending request and the Deferred for its response."""
 
     request: bytes
@@ -127,7 +129,7 @@ class _Asked:
 class _Factory(ClientFactory):
     noisy = False
 
-    def __init__(self, line: _Line) -> None:
+    def __init__(self, line: _Connection) -> None:
         self._line = line
 
     def buildProtocol(self, addr: Any) -> Protocol:
@@ -137,15 +139,15 @@ class _Factory(ClientFactory):
         self._line.not_made(reason)
 
 
-class _Line(Protocol):
+class _Connection(Protocol):
     """A client connection with at most one request in flight."""
 
     transport: Any
 
-    def __init__(self, reactor: Reactor, idle: list[_Line]) -> None:
+    def __init__(self, reactor: Reactor, idle: list[_Connection]) -> None:
         self._reactor = reactor
         self._idle = idle
-        self._asked: _Asked | None = None
+        self._asked: _PendingRequest | None = None
         self._connector: Any = None
         self._open = self._over = self._used = False
         self._renew()
@@ -153,7 +155,7 @@ class _Line(Protocol):
     def connect(self, address: tuple[str, int], seconds: float) -> None:
         self._connector = self._reactor.connectTCP(*address, _Factory(self), seconds + 1.0)
 
-    def carry(self, asked: _Asked) -> None:
+    def carry(self, asked: _PendingRequest) -> None:
         """Send a request as soon as the connection is open."""
         self._asked = asked
         if self._open:
@@ -171,7 +173,7 @@ class _Line(Protocol):
         """Time out the pending request and dispose of the connection."""
         assert self._asked is not None
         sent, self._over, ending = self._open, True, self._asked.ending
-        farewell = Farewell() if sent else None
+        farewell = Disconnect() if sent else None
         if not self._open:
             self._connector.stopConnecting()  # Also completes the request with a timeout.
         elif ending == "hold":
@@ -184,12 +186,12 @@ class _Line(Protocol):
             self._reactor.callLater(LOOK_S, self._look_for, farewell)
         self._answer(Response(0, {}, b"", "timeout", sent, farewell=farewell))
 
-    def _end(self, farewell: Farewell) -> None:
+    def _end(self, farewell: Disconnect) -> None:
         """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
         self._look_for(farewell)
 
-    def _look_for(self, farewell: Farewell) -> None:
+    def _look_for(self, farewell: Disconnect) -> None:
         """Poll until the disconnect has reached the node, and record the time."""
         if self.transport.out.queue:
             self._reactor.callLater(LOOK_S, self._look_for, farewell)

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 
-from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Watcher, Write, path
+from dynamo.sim.world.history import (
+    BucketChange,
+    Listing,
+    ObservedRead,
+    Outcomes,
+    Watcher,
+    Write,
+    path,
+)
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
 
@@ -31,25 +39,25 @@ class Observations(Watcher):
         text = f"{write.id} ({what}) to {path(write.file)} at {write.entry}{seen}: {write.outcome}"
         self._tell(f"c{write.client + 1}", f"{text} {write.status or ''}", write.begun)
         self._next.wrote(write)
-        self.tell_violations()
+        self.trace_violations()
 
-    def read(self, read: ReadRow) -> None:
+    def read(self, read: ObservedRead) -> None:
         text = f"reads {path(read.file)} at {read.entry}: {_ids(read.shown)}"
         self._tell(f"c{read.client + 1}", text + (" (newest)" if read.newest else ""), read.begun)
         self._next.read(read)
-        self.tell_violations()
+        self.trace_violations()
 
     def listed(self, listing: Listing) -> None:
         text = f"lists {listing.bucket} at {listing.entry}: {len(listing.entries)} keys"
         self._tell("client", text, listing.begun)
         self._next.listed(listing)
-        self.tell_violations()
+        self.trace_violations()
 
     def changed(self, change: BucketChange) -> None:
         what = "deletes" if change.deletes else "makes"
         self._tell("client", f"{what} bucket {change.bucket}: {change.outcome}", change.begun)
         self._next.changed(change)
-        self.tell_violations()
+        self.trace_violations()
 
     def ended(self, outcome: Outcomes) -> None:
         result = outcome.word or str(outcome.status)
@@ -58,16 +66,16 @@ class Observations(Watcher):
             text = f"{outcome.kind} of {outcome.target[:KEY_SHOWN]} at {outcome.entry}: {result}"
             self._tell("client", text, outcome.begun)
         self._next.ended(outcome)
-        self.tell_violations()
+        self.trace_violations()
 
     def broken(self, invariant: str, text: str) -> None:
         self._next.broken(invariant, text)
-        self.tell_violations()
+        self.trace_violations()
 
     def held(self, invariant: str) -> None:
         self._next.held(invariant)
 
-    def tell_violations(self) -> None:
+    def trace_violations(self) -> None:
         """Trace the violations found since the last call."""
         new = self._tally.violations[self._told :]
         self._told += len(new)

@@ -18,8 +18,8 @@ from dynamo.sim.world.history import (
     History,
     Listing,
     Memory,
+    ObservedRead,
     Outcome,
-    ReadRow,
     Removal,
     VersionListing,
     Write,
@@ -36,7 +36,7 @@ deleted."""
 
 async def read_key(
     client: SimulatedClient, operation: Operation, whole: bool
-) -> ReadRow | Response:
+) -> ObservedRead | Response:
     """Read a key's siblings, also fetching their bodies if `whole`. Return the response on
     error."""
     begun = client.now()
@@ -219,7 +219,7 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
         write.repeats += 1
     else:
         write.is_recalled = True
-    answer = await client.request(operation, requests.second_try(write.request))
+    answer = await client.request(operation, requests.second_attempt(write.request))
     if write.tries > 1 or write.deletes or answer.status not in (200, 409):
         return
     if answer.status == 200 and (made := msgspec.json.decode(answer.body)["id"]) != write.version:
@@ -330,7 +330,7 @@ def _write_request(history: History, operation: Operation, write: Write) -> byte
     elif write.needs is not None:
         headers.append((b"If-None-Match", b"*"))
     if operation.again and bucket in EXACT and operation.number % 2:
-        headers += [(b"amz-sdk-invocation-id", write.id.encode()), requests.FIRST_TRY]
+        headers += [(b"amz-sdk-invocation-id", write.id.encode()), requests.FIRST_ATTEMPT]
     elif operation.again:
         headers.append((b"Idempotency-Key", write.id.encode()))
     if write.deletes:

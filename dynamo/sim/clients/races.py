@@ -17,7 +17,7 @@ from dynamo.sim.world.plan import PlannedFault, Script
 
 
 @attrs.frozen
-class ExactBucket:
+class LinearizableBucket:
     """The settings of a linearizable bucket, which supports conditional writes."""
 
     copies: int
@@ -29,10 +29,10 @@ class ExactBucket:
 
 
 EXACT = {
-    "exact": ExactBucket(3),
-    "exact-wide": ExactBucket(5),
-    "versioned": ExactBucket(3, "Enabled"),
-    "suspended": ExactBucket(3, "Suspended"),
+    "exact": LinearizableBucket(3),
+    "exact-wide": LinearizableBucket(5),
+    "versioned": LinearizableBucket(3, "Enabled"),
+    "suspended": LinearizableBucket(3, "Suspended"),
 }
 """The linearizable buckets. A run creates only those that its plan uses."""
 

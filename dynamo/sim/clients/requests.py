@@ -17,13 +17,13 @@ _FIELDS = [(b"Content-Type", b"application/x-www-form-urlencoded")]
 
 Headers = list[tuple[bytes, bytes]]
 
-FIRST_TRY = (b"amz-sdk-request", b"attempt=1; max=2")
+FIRST_ATTEMPT = (b"amz-sdk-request", b"attempt=1; max=2")
 """The header in which AWS SDKs number their attempts."""
 
 
-def second_try(request: bytes) -> bytes:
+def second_attempt(request: bytes) -> bytes:
     """Return the request with its SDK attempt number incremented."""
-    return request.replace(FIRST_TRY[1], b"attempt=2; max=2", 1)
+    return request.replace(FIRST_ATTEMPT[1], b"attempt=2; max=2", 1)
 
 
 def fields(path: bytes, **given: str) -> bytes:

@@ -41,7 +41,7 @@ DISK_KINDS = {
     "If `amount` is between 0.5 and 1, its store is damaged and rebuilt instead.",
     "roll_back": "A process is killed, and its disk gets the contents of `seconds` before.",
 }
-SPOILING = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
+DESTRUCTIVE = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
 """Fault types that destroy data."""
 
 DAMAGED_PART = 0.4
@@ -71,7 +71,7 @@ class Disks:
         if not hosts:
             return f"{', '.join(fault.targets)} down"
         (host,) = hosts
-        if fault.kind in SPOILING and not self.may_spoil(host.name):
+        if fault.kind in DESTRUCTIVE and not self.may_damage(host.name):
             return f"{self._spoiled} has not recovered yet"
         if fault.kind.endswith("_flip"):
             return self._flip(host, fault.kind)
@@ -83,7 +83,7 @@ class Disks:
         elif fault.kind == "roll_back":
             self._processes.take_down(number, host.name, "kill")
             self._snapshots[number] = host.drive.snapshot()
-            self._processes.let_up(number)
+            self._processes.restart_nodes_of(number)
         else:
             self._follow(host)
         return ""
@@ -94,13 +94,13 @@ class Disks:
             return
         host = self._world.hosts[fault.targets[0]]
         if fault.kind == "wipe":
-            self._processes.let_up(number)
+            self._processes.restart_nodes_of(number)
         elif fault.kind == "roll_back":
-            self._put_back(number, host)
+            self._roll_back(number, host)
         else:
             self._follow(host)
 
-    def may_spoil(self, name: str) -> bool:
+    def may_damage(self, name: str) -> bool:
         """Return True if this node's disk may lose data now, and remember the node if so."""
         if self._spoiled not in ("", name) and not self._oracle.settled():
             return False
@@ -112,7 +112,7 @@ class Disks:
         running = [host for host in self._world.hosts.values() if host.node is not None]
         self._rng.shuffle(running)
         for host in running:
-            if self.may_spoil(host.name):
+            if self.may_damage(host.name):
                 why_not = [self._flip(host, kind) for kind in ("record_flip", "chunk_flip")]
                 if not all(why_not):
                     return
@@ -131,7 +131,7 @@ class Disks:
 
             where = host.drive.flip_chunk(self._rng, is_spare)
         else:
-            is_copied = partial(_told_elsewhere, others=[drive.view() for drive in others])
+            is_copied = partial(_is_replicated, others=[drive.view() for drive in others])
             where = host.drive.flip_record(self._rng, is_copied, self._oracle.lags)
         if where is None:
             return "no data on this disk has a copy elsewhere"
@@ -151,7 +151,7 @@ class Disks:
         else:
             host.drive.wipe()
 
-    def _put_back(self, number: int, host: Host) -> None:
+    def _roll_back(self, number: int, host: Host) -> None:
         if host.node is not None:
             self._world.kill(host.name)
         host.drive.roll_back(self._snapshots.pop(number))
@@ -229,7 +229,7 @@ def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
     return False
 
 
-def _told_elsewhere(table: str, row: bytes, value: bytes, others: list[StoreView]) -> bool:
+def _is_replicated(table: str, row: bytes, value: bytes, others: list[StoreView]) -> bool:
     """Return True if another owner has the same record on its disk."""
     kept = record_rows.decode(table, row, value)
     if kept.is_corrupt:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from dynamo.kernel.hosts import host_of, hosts_of
-from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
+from dynamo.sim.faults.disks import DESTRUCTIVE, DISK_KINDS, Disks
 from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChanges
 from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
@@ -187,7 +187,7 @@ def _fault(rng: Random, kind: str, at: float, names: Sequence[str], frail: str) 
 
 def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[str, ...]:
     """Choose a fault's target nodes. Destructive disk faults always target `frail`."""
-    if kind in SPOILING:
+    if kind in DESTRUCTIVE:
         return (frail,)
     if kind in PAIRED:
         count = 2
@@ -221,7 +221,7 @@ class Faults:
         self._links = Links(world)
         self._processes = Processes(world, self._look)
         self._disks = Disks(world, self._processes, oracle)
-        self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_well)
+        self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_healthy)
         self._host_disks = DiskChanges(world, self._processes, self._disks, oracle)
         if len(world.names) > len(world.counts):
             world.schedule.callLater(0.0, SimulatedSupervisor(world, self._processes, oracle).look)
@@ -303,7 +303,7 @@ class Faults:
         """Return True if all faults are over and all nodes are started. Disks may still stall."""
         return not self._active and not self._processes.rising
 
-    def _are_links_well(self) -> bool:
+    def _are_links_healthy(self) -> bool:
         return not any(fault.kind in LINK_KINDS for fault in self._active.values())
 
     def _part(self, kind: str) -> Links | Processes | Disks | Rings | DiskChanges:

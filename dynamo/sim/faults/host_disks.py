@@ -35,7 +35,7 @@ SIZES = (1, 2, 4, 4)
 MEMBERS_MAX = 4
 """Maximum number of members on a multi-disk host."""
 
-FOR_GOOD = -1
+PERMANENT = -1
 """A pseudo fault number for a disk that has failed permanently."""
 
 
@@ -105,12 +105,12 @@ class DiskChanges:
                 host, replace(disk, state="lost"), rng, is_replaced=is_replaced
             )
             if is_given_up and rng.random() < 2 / 3:
-                self.processes.owner[member_name(host, index)] = FOR_GOOD
+                self.processes.owner[member_name(host, index)] = PERMANENT
             else:
                 self._put(
                     host, replace(disk, fault="", state="lost" if is_given_up else disk.state)
                 )
-        self.processes.let_up(number)
+        self.processes.restart_nodes_of(number)
 
     def _kill(self, number: int, fault: PlannedFault, among: list[HostDisk], rng: Random) -> str:
         host = fault.targets[0]
@@ -120,7 +120,7 @@ class DiskChanges:
         name = member_name(host, disk.index)
         if not self.processes.free(attrs.evolve(fault, targets=(name,))):
             return f"{name} down"
-        if not self.disks.may_spoil(name):
+        if not self.disks.may_damage(name):
             return "another disk has not recovered yet"
         self.processes.take_down(number, name, "kill")
         self._put(host, replace(disk, fault="is gone"))

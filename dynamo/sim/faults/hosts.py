@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.storage.state.layout_store import OUT_ROW
-from dynamo.sim.faults.host_disks import FOR_GOOD
+from dynamo.sim.faults.host_disks import PERMANENT
 from dynamo.sim.faults.network import FIREWALLS
 from dynamo.sim.faults.observer import Watched
 from dynamo.sim.faults.processes import Processes
@@ -32,7 +32,7 @@ WHOLE = frozenset(
 """Fault types that always affect the whole host."""
 EITHER = frozenset(("kill", "stop", "pause", "slow"))
 """Fault types that affect the whole host half of the time. The rest affect one process."""
-LOOK_S = 0.25
+POLL_S = 0.25
 """The supervisor's polling interval."""
 
 
@@ -111,7 +111,7 @@ class SimulatedSupervisor:
     def look(self) -> None:
         """Reconcile running processes with the configuration, and reschedule this check."""
         world = self.world
-        world.schedule.callLater(LOOK_S, self.look)
+        world.schedule.callLater(POLL_S, self.look)
         for host in world.counts:
             first = world.hosts[host]
             for name in world.processes_of(host)[1:]:
@@ -135,7 +135,7 @@ class SimulatedSupervisor:
             is_out = name in self.world.absent if disk.index else name not in sized
             if is_out and disk.state != "stays" and (disk.index or layout.stage == "steady"):
                 disks.listed = tuple(other for other in disks.listed if other is not disk)
-                if self.processes.owner.get(name) == FOR_GOOD:
+                if self.processes.owner.get(name) == PERMANENT:
                     del self.processes.owner[name]
 
     def _forget_if_out(self, name: str, is_wanted: bool) -> None:

@@ -36,9 +36,9 @@ SHORTEST_S, LONGEST_S = 0.1, 60.0
 
 KINDS = ("pause", "pause", "pause", "pause", "hold", "hold", "disk_stalled")
 """Pause fault types, repeated for weighting."""
-HINDRANCES = (*FIREWALLS, "port_closed", "stream_stall", "disk_filled", "disk_filled")
+GRAY_FAILURES = (*FIREWALLS, "port_closed", "stream_stall", "disk_filled", "disk_filled")
 """Gray failure types, in which the node keeps running."""
-HINDERED_SHARE = 0.3
+GRAY_FAILURE_SHARE = 0.3
 """Fraction of runs with gray failures instead of pauses."""
 PATIENCE_S = (0.2, 0.5, 1.0, 2.5)
 """Choices for the client timeout."""
@@ -58,8 +58,8 @@ def choose_kinds(rng: Random, *, links: bool) -> tuple[str, ...]:
     drawn = rng.random()
     if drawn < SHARE:
         return KINDS
-    if drawn < SHARE + HINDERED_SHARE:
-        return tuple([kind for kind in HINDRANCES if kind in LINK_KINDS or not links])
+    if drawn < SHARE + GRAY_FAILURE_SHARE:
+        return tuple([kind for kind in GRAY_FAILURES if kind in LINK_KINDS or not links])
     return ()
 
 

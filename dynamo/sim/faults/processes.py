@@ -85,7 +85,7 @@ class Processes:
                 schedule.callLater(again, self._come_back, number, host.name, fault.amount)
 
     def take_down(self, number: int, name: str, how: str, amount: float = 1.0) -> None:
-        """Terminate a node by the fault type `how`, and keep it down until `let_up(number)`."""
+        """Terminate a node by the fault type `how`, and keep it down until the fault ends."""
         self.owner[name] = number
         if how == "stop":
             self._asked[name] = self._world.hosts[name].starts
@@ -115,9 +115,9 @@ class Processes:
                     self._follow(host)
                 elif fault.kind.startswith("clock"):
                     self._set_clock(host)
-        self.let_up(number)
+        self.restart_nodes_of(number)
 
-    def let_up(self, number: int) -> None:
+    def restart_nodes_of(self, number: int) -> None:
         """Restart the nodes that fault `number` holds down."""
         for name in [name for name, owner in self.owner.items() if owner == number]:
             del self.owner[name]

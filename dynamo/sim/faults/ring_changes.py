@@ -42,7 +42,7 @@ GOING = frozenset(("leave", "remove"))
 ACCEPTED = (200, 202)
 STAYING_MIN = 3
 """Minimum number of hosts in the ring."""
-LOOK_S = 0.5
+POLL_S = 0.5
 """The operator's polling interval."""
 ASK_S = 6.0
 """The operator's request timeout."""
@@ -76,7 +76,7 @@ class _Change:
 class Rings:
     """Injects ring changes, and checks that removed nodes serve no requests.
 
-    `links_well()` returns True if no network fault is active.
+    `links_healthy()` returns True if no network fault is active.
     """
 
     def __init__(
@@ -85,10 +85,10 @@ class Rings:
         processes: Processes,
         disks: Disks,
         oracle: Watched,
-        links_well: Callable[[], bool],
+        links_healthy: Callable[[], bool],
     ) -> None:
         self._world, self._processes, self._disks = world, processes, disks
-        self._oracle, self._links_well = oracle, links_well
+        self._oracle, self._links_healthy = oracle, links_healthy
         self._on: dict[int, _Change] = {}
         self._caller: HttpClient | None = None
 
@@ -101,7 +101,7 @@ class Rings:
         why_not = begin(number, change)
         if not why_not:
             self._on[number] = change
-            self._world.schedule.callLater(LOOK_S, self._look, number)
+            self._world.schedule.callLater(POLL_S, self._look, number)
         return why_not
 
     def end(self, number: int) -> None:
@@ -117,7 +117,7 @@ class Rings:
             self._world.kill(name)
         if kind == "replace" and self._processes.owner.get(name) == number and host.node is None:
             self._empty(name)
-        self._processes.let_up(number)
+        self._processes.restart_nodes_of(number)
 
     # Nodes that join.
 
@@ -147,7 +147,7 @@ class Rings:
         if change is None or change.over or host.node is None or name in self._processes.owner:
             return
         self._processes.take_down(number, name, "power_cut")
-        self._world.schedule.callLater(RESTART_S, self._processes.let_up, number)
+        self._world.schedule.callLater(RESTART_S, self._processes.restart_nodes_of, number)
 
     # Nodes that leave, are removed or replaced, or change weight.
 
@@ -166,9 +166,9 @@ class Rings:
             return f"{name} has a process for each disk"
         if fault.kind in GOING and len(staying) <= STAYING_MIN:
             return "too few members would stay"
-        if fault.kind == "remove" and not self._are_most_there(layout, name):
+        if fault.kind == "remove" and not self._is_majority_up(layout, name):
             return "too few members are up"
-        if fault.kind in ("remove", "replace") and not self._disks.may_spoil(name):
+        if fault.kind in ("remove", "replace") and not self._disks.may_damage(name):
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
             for member in members:
@@ -196,7 +196,7 @@ class Rings:
             for change in self._on.values()
         )
 
-    def _are_most_there(self, layout: Layout, name: str) -> bool:
+    def _is_majority_up(self, layout: Layout, name: str) -> bool:
         there = [host for host in layout.hosts if self._world.hosts[host].node is not None]
         return 2 * len([n for n in there if n != name]) > len(layout.hosts)
 
@@ -206,7 +206,7 @@ class Rings:
         change = self._on[number]
         if change.over:
             return
-        self._world.schedule.callLater(LOOK_S, self._look, number)
+        self._world.schedule.callLater(POLL_S, self._look, number)
         kind, name = change.fault.kind, change.fault.targets[0]
         if kind == "leave":
             self._have_leave(change, name)
@@ -218,7 +218,7 @@ class Rings:
     def _have_replaced(self, number: int, name: str) -> None:
         if self._processes.owner.get(name) == number and self._is_held_dead(name):
             self._empty(name)
-            self._processes.let_up(number)
+            self._processes.restart_nodes_of(number)
 
     def _have_leave(self, change: _Change, name: str) -> None:
         def answered(answer: Response) -> None:
@@ -300,11 +300,11 @@ class Rings:
             self._world.kill(host.name)
 
     def _must_not_serve(self, change: _Change, host: Host) -> None:
-        starts, well = host.starts, self._links_well()
+        starts, well = host.starts, self._links_healthy()
 
         def answered(answer: Response) -> None:
             change.asking = False
-            well_still = well and self._links_well() and host.starts == starts
+            well_still = well and self._links_healthy() and host.starts == starts
             if well_still and answer.status and answer.status < 500:
                 self._oracle.serves(
                     f"{host.name} was removed, came back with its old disk, and answers "

@@ -7,8 +7,8 @@ import sys
 from collections import Counter
 
 from dynamo.sim import node_logs
-from dynamo.sim.mirrors.scenario import BadDays
-from dynamo.sim.mirrors.sites import BrokenPromise
+from dynamo.sim.mirrors.scenario import MirrorRun
+from dynamo.sim.mirrors.sites import MirrorViolation
 
 
 def main() -> int:
@@ -21,10 +21,10 @@ def main() -> int:
     seeds = range(given.start, given.start + given.seeds) if given.seed is None else [given.seed]
     failed, happened = 0, Counter[str]()
     for seed in seeds:
-        days = BadDays(seed, say=None if given.seed is None else print)
+        days = MirrorRun(seed, say=None if given.seed is None else print)
         try:
             days.play()
-        except BrokenPromise as broken:
+        except MirrorViolation as broken:
             failed += 1
             print(f"Seed {seed} ({days.setup}): {broken}", flush=True)
         happened += days.happened

@@ -16,7 +16,7 @@ from random import Random
 
 import attrs
 
-from dynamo.sim.mirrors.sites import BUCKET, BrokenPromise, MirrorSite, TwoClusters
+from dynamo.sim.mirrors.sites import BUCKET, MirrorSite, MirrorViolation, TwoClusters
 from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.tally import Tally
 
@@ -52,7 +52,7 @@ class Setup:
         return f"{self.size} nodes, {self.way}, {self.bucket}"
 
 
-class BadDays:
+class MirrorRun:
     """The mirror simulation for one seed. `say` receives a line for each step."""
 
     def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
@@ -73,7 +73,7 @@ class BadDays:
         self._may_hold = False
 
     def play(self) -> None:
-        """Run the scenario. Raise `BrokenPromise` on a violation."""
+        """Run the scenario. Raise `MirrorViolation` on a violation."""
         tally = Tally()
         # Finalizers of killed nodes must not run while logs are being checked.
         gc.disable()
@@ -83,7 +83,7 @@ class BadDays:
         finally:
             gc.enable()
             if tally.violations:
-                raise BrokenPromise(tally.violations[0].text)
+                raise MirrorViolation(tally.violations[0].text)
 
     def _play(self) -> None:
         here, there, rng = self.here, self.there, self.rng
@@ -100,7 +100,7 @@ class BadDays:
         for _ in range(FAULTS):
             self._work()
             self._check()
-            rng.choice((self._put_back,) * 3 + rare)()
+            rng.choice((self._roll_back,) * 3 + rare)()
             if rng.random() < 0.3:
                 self._take_snapshots(here)
         self._work()
@@ -194,7 +194,7 @@ class BadDays:
         left = (self.there if site is self.here else self.here).etags()
         self._release(lambda etag: etag not in left)
 
-    def _put_back(self) -> None:
+    def _roll_back(self) -> None:
         site = self.rng.choice((self.here, self.here, self.here, self.there))
         self._lose(site, "rolled back")
         for name in site.names:
@@ -245,12 +245,12 @@ class BadDays:
         present = self.here.etags() | self.there.etags() | self.here.etags()
         for etag, (key, text) in self._owed.items():
             if etag not in present:
-                raise BrokenPromise(f"The file {key} from {text} is at neither site.")
+                raise MirrorViolation(f"The file {key} from {text} is at neither site.")
         for source, _ in self._mirrors():
             state = source.delivery()
             self._note(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
             if state["held"] and not self._may_hold:
-                raise BrokenPromise(
+                raise MirrorViolation(
                     f"The mirror holds files without a reason: {state['last_error']}"
                 )
             self.happened["checks with held files"] += bool(state["held"])
@@ -272,5 +272,5 @@ class BadDays:
 
         try:
             self.here.until(has_caught_up, "The mirror does not catch up")
-        except BrokenPromise as broken:
-            raise BrokenPromise(f"{broken} {found}") from None
+        except MirrorViolation as broken:
+            raise MirrorViolation(f"{broken} {found}") from None

@@ -23,7 +23,7 @@ PATIENCE_S = 60.0
 """Maximum time for which a cluster may be unavailable."""
 
 
-class BrokenPromise(Exception):
+class MirrorViolation(Exception):
     """A mirroring guarantee was violated."""
 
 
@@ -78,9 +78,9 @@ class MirrorSite:
             self.world.kill(name)
 
     def until(self, is_done: Callable[[], bool], complaint: str) -> None:
-        """Advance time until `is_done()`. Raise `BrokenPromise` on timeout."""
+        """Advance time until `is_done()`. Raise `MirrorViolation` on timeout."""
         if not self.world.run_until(is_done, 0.3, PATIENCE_S):
-            raise BrokenPromise(f"{complaint} within {PATIENCE_S:g} s.")
+            raise MirrorViolation(f"{complaint} within {PATIENCE_S:g} s.")
 
     def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
         """Send a request, to the S3 API if its path begins with the bucket."""
@@ -98,7 +98,7 @@ class MirrorSite:
             if answer.status == 404:
                 break
             if self.world.schedule.now > end:
-                raise BrokenPromise(
+                raise MirrorViolation(
                     f"{method} {path} fails: {answer.failed or answer.body.decode()}"
                 )
             self.world.run_for(0.3)

@@ -50,7 +50,7 @@ class Checks:
         rest = self.truth.intact(name for name in self._cluster.members() if name != member)
         return all(is_recoverable(file, rest) for file in self._files.having("stored", "damaged"))
 
-    def note_corruption(self) -> None:
+    def exempt_corrupted(self) -> None:
         """Exempt the files that an injected bit flip has just made unrecoverable.
 
         Unreferenced chunks from abandoned transfers do not count as replicas, since they expire.

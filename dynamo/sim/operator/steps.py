@@ -57,7 +57,7 @@ class Steps:
             return False  # No protocol survives corruption of a replica just after verification.
         self.checks.check_copies()
         flipped = self.cluster.drives[self._member(host, step)].flip_chunk(self._dice(step))
-        self.checks.note_corruption()
+        self.checks.exempt_corrupted()
         return flipped is not None
 
     def _fill(self, host: str, step: PlannedFault) -> bool:

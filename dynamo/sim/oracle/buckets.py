@@ -68,7 +68,7 @@ class BucketChecks(FinalChecks):
         for read in self.rest.reads(work):
             since = known[read.bucket].ended
             for write in causality.owed(self.history.at[read.file]):
-                if write.begun < since or write.id in self.registry.losses.unkeepable:
+                if write.begun < since or write.id in self.registry.losses.lost_writes:
                     continue
                 if write.id in read.shown:
                     self.held("I4")

@@ -15,7 +15,7 @@ LAST_WRITES = 1_000_000
 """First operation number for the oracle's own writes; above all planned numbers."""
 
 
-class ExactChecks(FinalChecks):
+class LinearizabilityChecks(FinalChecks):
     """Final checks of all files in linearizable buckets."""
 
     def check(self) -> None:
@@ -32,7 +32,7 @@ class ExactChecks(FinalChecks):
             for write in history.at[file]:
                 self._count_versions(write)
 
-    def check_memo(self) -> None:
+    def check_idempotency(self) -> None:
         """Check that a resent write does not undo a later one (I24)."""
         nodes, first = self.world.running(), LAST_WRITES - 3
         for number, kind in enumerate(("put", "put", "repeat"), first):

@@ -204,7 +204,7 @@ class DiskRegistry:
                     kept.pop(row, None)
                     if kept is mirror.records:
                         mirror.rotten.pop(row, None)
-                    self._left(name, table, row, old, changes)
+                    self._check_deletion(name, table, row, old, changes)
                     continue
                 found = record_rows.decode(table, row, new)
                 if not found.is_corrupt and kept is mirror.records:
@@ -214,10 +214,10 @@ class DiskRegistry:
                 self._has_chunks(name, table, row, old, record)
                 self._look_for_hidden(name, row, old, record)
                 if not found.is_corrupt or covers(record.context, old.context):
-                    self._grew(name, table, row, old, record)
+                    self._check_history(name, table, row, old, record)
                 else:
                     # The row was corrupt. From now on it holds only what was merged since.
-                    self.losses.note_lost(row, old, record)
+                    self.losses.record_loss(row, old, record)
         self.noted.committed(name, changes)
         self.coded.committed(name, mirror, changes)
 
@@ -292,7 +292,7 @@ class DiskRegistry:
             )
         self._hidden.update(hidden)
 
-    def _grew(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
+    def _check_history(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
         """Check that an updated record retains the old record's causal history (I7)."""
         if not old.context:
             return
@@ -303,10 +303,10 @@ class DiskRegistry:
                 return
         elif table == "records" and old.is_tombstone():
             # The tombstone was purged, and the key was written again in the same commit.
-            self._buried(name, row, old)
+            self._check_purge(name, row, old)
             return
         elif table == "records" and new == old.trimmed():
-            self._buried(name, row, old, new)
+            self._check_purge(name, row, old, new)
             return
         if table == "held" and self.noted.delivered(name, row, old):
             return
@@ -316,7 +316,9 @@ class DiskRegistry:
             f"{describe(old)} became {describe(new)}",
         )
 
-    def _left(self, name: str, table: str, row: bytes, old: Record, changes: Changes) -> None:
+    def _check_deletion(
+        self, name: str, table: str, row: bytes, old: Record, changes: Changes
+    ) -> None:
         """Check that a row deletion is legal: tombstone purge, cleanup or completed handoff."""
         if table == "records":
             for version in old.versions:
@@ -327,7 +329,7 @@ class DiskRegistry:
             if self.cleared(name, row, old):
                 self.held("I16")
             else:
-                self._buried(name, row, old)
+                self._check_purge(name, row, old)
             return
         for hint, (_, new) in changes.get("hints", {}).items():
             target = self.target(hint)
@@ -345,7 +347,7 @@ class DiskRegistry:
                     f"But {lacking}",
                 )
 
-    def _buried(self, name: str, row: bytes, old: Record, new: Record = EMPTY) -> None:
+    def _check_purge(self, name: str, row: bytes, old: Record, new: Record = EMPTY) -> None:
         """Check that an owner may purge a record or trim its context.
 
         Only deleted or superseded data may be dropped, and only if no other drive still holds a
@@ -377,7 +379,7 @@ class DiskRegistry:
     def gone_with(self, row: bytes, old: Record) -> None:
         """Record the loss of a record on a permanently removed drive."""
         self.dirty[row] = self.touched[row] = None
-        self.losses.note_lost(row, old, EMPTY)
+        self.losses.record_loss(row, old, EMPTY)
 
     # Drives that lost durable data.
 
@@ -414,10 +416,10 @@ class DiskRegistry:
         old.fragments = before.fragments
         self.coded.reread(name, old, before, view)
         for row in dict.fromkeys((*now.records, *now.held)):
-            self.losses.note_put_back(name, row, old.known(row), before.known(row))
+            self.losses.record_rollback(name, row, old.known(row), before.known(row))
         for row in dict.fromkeys((*old.records, *old.held)):
             self.dirty[row] = self.touched[row] = None
-            self.losses.note_lost(row, old.known(row), before.known(row))
+            self.losses.record_loss(row, old.known(row), before.known(row))
         return has_corrupt_row
 
     # Report formatting.

@@ -15,7 +15,7 @@ from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 
 
-class CodeChecks(FinalChecks):
+class ErasureCodingChecks(FinalChecks):
     """Final erasure coding checks. They require a stable ring."""
 
     def has_recovered(self) -> bool:

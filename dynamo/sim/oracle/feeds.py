@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from dynamo.sim.clients.feed_readers import SimulatedReader, ToldChange
+from dynamo.sim.clients.feed_readers import ReceivedChange, SimulatedReader
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.listings import WHOLE, ListingChecks
@@ -48,7 +48,7 @@ class FeedChecks(FinalChecks):
         return False
 
     def _judge(
-        self, reader: SimulatedReader, file: FileId, reports: list[ToldChange], etag: str
+        self, reader: SimulatedReader, file: FileId, reports: list[ReceivedChange], etag: str
     ) -> None:
         """Check the changes that a reader received for a file against its listed `etag`."""
         live, by_etag = self.live, self.history.by_etag

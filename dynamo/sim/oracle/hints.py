@@ -22,7 +22,7 @@ from dynamo.sim.world.schedule import START_S
 
 
 @attrs.frozen
-class Note:
+class TrackedHint:
     """A hint, with its node's causal context for the key when the hint was last written."""
 
     row: bytes
@@ -59,7 +59,7 @@ class HintChecks:
     """Tracks the hints on all drives, and checks each deletion."""
 
     registry: Drives
-    _notes: dict[tuple[str, bytes], Note] = attrs.field(factory=dict)
+    _notes: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
     """Keyed by (node, hint row)."""
 
     def committed(self, name: str, changes: Changes) -> None:
@@ -80,7 +80,7 @@ class HintChecks:
         disk."""
         self._notes = {at: note for at, note in self._notes.items() if at[0] != drive}
 
-    def before(self, at: float) -> list[tuple[str, Note]]:
+    def before(self, at: float) -> list[tuple[str, TrackedHint]]:
         """Return (node, hint) for each hint last written no later than `at`."""
         return [(node, note) for (node, _), note in self._notes.items() if note.at <= at]
 
@@ -93,9 +93,9 @@ class HintChecks:
         row = row_keys.row(said.bucket_id, said.key)
         context = dict(self.registry.mirrors[name].known(row).context)
         now = self.registry.now() + START_S
-        self._notes[name, hint] = Note(row, target, context, now)
+        self._notes[name, hint] = TrackedHint(row, target, context, now)
 
-    def _dropped(self, name: str, note: Note) -> None:
+    def _dropped(self, name: str, note: TrackedHint) -> None:
         """Check that a deleted hint's data was delivered."""
         lacking = self.lacking(note.row, note.context, note.target)
         if not lacking:

@@ -46,7 +46,7 @@ class ClientCall:
         return state if self.leaves is None else self.leaves
 
     @property
-    def only_looks(self) -> bool:
+    def is_read_only(self) -> bool:
         """True if the operation leaves the state unchanged."""
         return self.leaves is None or self.answer == "differs"
 
@@ -98,7 +98,7 @@ class _Search:
 
     def __init__(self, calls: list[ClientCall]) -> None:
         self.answered = sorted((c for c in calls if c.answer != "unknown"), key=lambda c: c.ended)
-        self._unknown = [c for c in calls if c.answer == "unknown" and not c.only_looks]
+        self._unknown = [c for c in calls if c.answer == "unknown" and not c.is_read_only]
         self._unknown.sort(key=lambda call: call.begun)
         self._needed = {ABSENT, *(call.needs for call in calls)}
         self._seen: dict[tuple[int, str], list[int]] = {}
@@ -123,7 +123,7 @@ class _Search:
             if state is None:
                 continue
             taken = _Prefix(prefix.answered | 1 << number, prefix.unknown, state)
-            if call.only_looks:
+            if call.is_read_only:
                 yield taken  # Postponing a read-only operation never helps.
                 return
             writes.append(taken)

@@ -97,7 +97,7 @@ class ListingChecks(FinalChecks):
             options["delimiter"] = delimiter
         listed: dict[str, str] = {}
         for _ in range(PAGES_MAX):
-            answer = await self.clients.ask_anew(node, requests.get_page(bucket, options))
+            answer = await self.clients.ask_reconnecting(node, requests.get_page(bucket, options))
             if answer.status != 200:
                 told = answer.failed or answer.status
                 if must:

@@ -16,16 +16,16 @@ class NodeViews:
     """The nodes' views of each other's liveness."""
 
     world: World
-    well_since: float | None = None
+    all_up_since: float | None = None
     """Since when `is_well` has been continuously true, or None."""
-    whole_since: float | None = None
+    recovered_since: float | None = None
     """Since when `is_whole` has been continuously true, or None."""
 
     def look(self) -> None:
         """Poll the nodes' views. Call periodically."""
         now = self.world.schedule.now
-        self.well_since = (self.well_since or now) if self.is_well() else None
-        self.whole_since = (self.whole_since or now) if self.is_whole() else None
+        self.all_up_since = (self.all_up_since or now) if self.is_well() else None
+        self.recovered_since = (self.recovered_since or now) if self.is_whole() else None
 
     def is_well(self, entry: str = "") -> bool:
         """Return True if all nodes are up and see each other, even during disk recovery.

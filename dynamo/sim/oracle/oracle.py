@@ -15,9 +15,9 @@ from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.availability import AvailabilityChecks
 from dynamo.sim.oracle.buckets import BucketChecks
-from dynamo.sim.oracle.conditional_writes import ExactChecks
+from dynamo.sim.oracle.conditional_writes import LinearizabilityChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.oracle.erasure_coding import CodeChecks
+from dynamo.sim.oracle.erasure_coding import ErasureCodingChecks
 from dynamo.sim.oracle.feeds import FeedChecks
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.liveness import NodeViews
@@ -46,12 +46,12 @@ WHOLE_S = 15.0
 STAMP_S = 0.002
 """Writes closer together than this may have timestamps in either order."""
 
-LOOK_S = 0.25
+POLL_S = 0.25
 """Interval of the periodic checks."""
 
 
 class Oracle:
-    """All checks of one run. `hints_alone` is True if anti-entropy never runs."""
+    """All checks of one run. `hints_only` is True if anti-entropy never runs."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Oracle:
         tally: Tally,
         clients: Clients,
         *,
-        hints_alone: bool = False,
+        hints_only: bool = False,
     ) -> None:
         self.world, self._clients, self._nodes = world, clients, NodeViews(world)
         drives = {name: host.drive for name, host in world.hosts.items()}
@@ -73,14 +73,14 @@ class Oracle:
         self.rings = RingChecks(world, self.live)
         self._trees = TreeChecks(self.rings)
         self._rest = QuiescentChecks(
-            world, self.live, clients, rings=self.rings, hints_alone=hints_alone
+            world, self.live, clients, rings=self.rings, hints_only=hints_only
         )
-        self._codes = CodeChecks(self._rest)
+        self._codes = ErasureCodingChecks(self._rest)
         self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
         self.registry.owners, self.registry.away = self.rings.owners, self._nodes.is_away
         self.live.owners, self.live.by_all_rings = self.rings.all_owners, self.rings.by_all_rings
         self.live.tokens = ContextTokens([None], self)
-        self.reads_mend = True
+        self.checks_read_repair = True
         """True if `settle` tests read repair. Otherwise it avoids reads that would mask failures of
         anti-entropy."""
 
@@ -92,7 +92,7 @@ class Oracle:
 
         for name in world.present():
             self.joins(name)
-        world.schedule.callLater(LOOK_S, self._look)
+        world.schedule.callLater(POLL_S, self._look)
 
     def spoiled(self, name: str, knowing: bool = False) -> None:
         """Record that a drive was corrupted, wiped or rolled back, and exempt data only it had.
@@ -188,7 +188,7 @@ class Oracle:
         """
         if self.rings.why_not_steady():
             return
-        if self.world.run_until(lambda: self._nodes.is_whole(away), LOOK_S, WHOLE_S):
+        if self.world.run_until(lambda: self._nodes.is_whole(away), POLL_S, WHOLE_S):
             rows = dict.fromkeys(row for m in self.registry.mirrors.values() for row in m.records)
             PendingHintChecks(self._rest).reachable(list(rows), away)
 
@@ -203,16 +203,16 @@ class Oracle:
         `rot` is called later, to corrupt unread data that the scrub must repair.
         """
         rest, repair = self._rest, RepairChecks(self._rest)
-        if self.reads_mend:
+        if self.checks_read_repair:
             # Hints and anti-entropy would repair the keys before the reads could.
             repair.pause()
         self.world.run_until(self._nodes.is_whole, SOON_S, WHOLE_S)
         if self._nodes.is_whole() and not self.rings.why_not_steady():
             returned, rows = PendingHintChecks(rest), self._unequal_now()
             # When testing anti-entropy, leave some keys untouched by read repair.
-            returned.readable(rows if self.reads_mend else returned.hinted(rows))
+            returned.readable(rows if self.checks_read_repair else returned.hinted(rows))
         release()
-        if self.reads_mend:
+        if self.checks_read_repair:
             if self._nodes.is_whole() and not self.rings.why_not_steady():
                 repair.mended(self._unequal_now())
             repair.resume()
@@ -233,12 +233,12 @@ class Oracle:
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
             rest.mended()
             self._finish_coding()
-        ExactChecks(rest).check()
+        LinearizabilityChecks(rest).check()
         VersionChecks(rest).check()
         if self._clients.readers:
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
             FeedChecks(rest).check(self._clients.readers)
-        ExactChecks(rest).check_memo()
+        LinearizabilityChecks(rest).check_idempotency()
         if not self.world.run_until(lambda: not self._nodes.mistaken(), STEP_S, SETTLE_S):
             # Garbage collection of tombstones and fragments would wait for that member forever.
             self.live.broken("I6", f"At rest, {self._nodes.mistaken()[0]}")
@@ -252,4 +252,4 @@ class Oracle:
         now = EPOCH_S + self.world.schedule.now - START_S
         wrong = [host.wall() - now for host in self.world.hosts.values()]
         self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))
-        self.world.schedule.callLater(LOOK_S, self._look)
+        self.world.schedule.callLater(POLL_S, self._look)

@@ -36,7 +36,7 @@ class AdoptedLayouts(Protocol):
 
 
 @attrs.frozen
-class Debt:
+class MissedWrite:
     """A write that a node missed while down, and must have after catching up."""
 
     write: Write
@@ -54,7 +54,7 @@ class OwnershipTransferChecks:
     """When a live node last used a layout older than the pending one. All earlier data must
     move."""
 
-    _debts: dict[str, list[Debt]] = attrs.field(factory=dict)
+    _debts: dict[str, list[MissedWrite]] = attrs.field(factory=dict)
     """Writes that nodes missed while they were down, by node."""
 
     _hindered: set[str] = attrs.field(factory=set)
@@ -108,7 +108,7 @@ class OwnershipTransferChecks:
 
     # When reads switch to the pending ring.
 
-    def go_over(self, coming: Layout, away: set[str]) -> None:
+    def check_read_switch(self, coming: Layout, away: set[str]) -> None:
         """Check that the new owners have all data. Defer the check for the down nodes in `away`."""
         rings, live = self.rings, self.rings.live
         for v, dot in self._owed():
@@ -131,7 +131,9 @@ class OwnershipTransferChecks:
                 if self._has_synced(member, coming):
                     continue  # The node is up again and has pulled its new data.
                 if have and len(others) == len(then) - 1:
-                    self._debts.setdefault(member, []).append(Debt(v, dot, coming.version + 1))
+                    self._debts.setdefault(member, []).append(
+                        MissedWrite(v, dot, coming.version + 1)
+                    )
         self._passed_on(coming, away)
 
     def _has_synced(self, member: str, coming: Layout) -> bool:
@@ -151,7 +153,7 @@ class OwnershipTransferChecks:
                 continue
             for v in causality.owed(writes):
                 for dot in sorted(live.registry.dots.get(v.id, ())):
-                    if not v.replaced and v.id not in live.registry.losses.unkeepable:
+                    if not v.replaced and v.id not in live.registry.losses.lost_writes:
                         yield v, dot
 
     def _passed_on(self, coming: Layout, away: set[str]) -> None:
@@ -188,11 +190,11 @@ class OwnershipTransferChecks:
             and node.view.layouts.acked_version >= max(debt.version for debt in self._debts[member])
         )
 
-    def _collect(self, member: str, debt: Debt) -> None:
+    def _collect(self, member: str, debt: MissedWrite) -> None:
         """Check that a node has a write that it missed while it was down."""
         rings, registry, row = self.rings, self.rings.live.registry, debt.dot[0]
         spoiled = (
-            rings.live.spoiled.get(member, -1.0) > 0 or debt.write.id in registry.losses.unkeepable
+            rings.live.spoiled.get(member, -1.0) > 0 or debt.write.id in registry.losses.lost_writes
         )
         if member in rings.world.absent or spoiled:
             return

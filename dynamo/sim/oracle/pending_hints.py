@@ -65,9 +65,9 @@ class PendingHintChecks(FinalChecks):
         # Compute this first, since read repair changes records and hints.
         known = {v.id for p in files for v in self._writes(p) if self._is_known_of(v)}
         for shown in self._ask(files, nodes):
-            self._abreast(shown, known)
+            self._check_current(shown, known)
 
-    def _abreast(self, shown: Shown, known_of: set[str]) -> None:
+    def _check_current(self, shown: Shown, known_of: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
         file, r = shown.file, shown.r
         lacking = self._lacking(shown, lambda v: self._met(v, r) or v.id in known_of)
@@ -181,7 +181,7 @@ class PendingHintChecks(FinalChecks):
     def _lacking(self, shown: Shown, due: Callable[[Write], bool]) -> Write | None:
         """Return a write that is required according to `due` but missing from `shown`, or None."""
         writes = self._writes(shown.file)
-        lost = self.registry.losses.unkeepable
+        lost = self.registry.losses.lost_writes
         owed = [v for v in causality.owed(writes) if v.id not in lost and due(v)]
         if owed:
             self.held("I1")

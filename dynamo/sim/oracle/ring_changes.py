@@ -111,7 +111,7 @@ class RingChecks:
         if layout.stage == "going" and before.stage == "coming":
             self._handed_over(layout)
             self._pulled(before)
-            self.moving.go_over(before, {*self._unseen, *self.live.spoiled})
+            self.moving.check_read_switch(before, {*self._unseen, *self.live.spoiled})
         for gone in before.names():
             if not layout.knows(gone) and gone not in self.world.absent:
                 self.departed(gone, is_removed=gone in before.removed)
@@ -287,7 +287,7 @@ class RingChecks:
         for row in sorted({dot[0] for dot in registry.dots.get(v.id, ())}):
             owners, holders = self._owners(ring, row), live.holders(v) or ()
             have = [owner for owner in owners if owner in holders]
-            if not owners or v.id in registry.losses.unkeepable:
+            if not owners or v.id in registry.losses.lost_writes:
                 continue
             if len(have) + r > len(owners):
                 live.tally.held("I16")

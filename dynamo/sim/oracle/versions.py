@@ -54,7 +54,7 @@ class VersionChecks(FinalChecks):
                 continue
             if write.etag in (*listing.etags.values(), *excused):
                 self.held("I23")
-            elif write.id in self.registry.losses.unkeepable:
+            elif write.id in self.registry.losses.lost_writes:
                 self.live.excused["disk lost"] += 1
             else:
                 told = f"{write.id} of {path(write.file)}, acknowledged at {write.ended:.3f}"

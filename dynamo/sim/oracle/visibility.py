@@ -60,7 +60,7 @@ class Losses:
     lost: dict[bytes, list[Context]] = attrs.field(factory=dict)
     """Causal contexts whose only replica was lost, by row."""
 
-    unkeepable: set[str] = attrs.field(factory=set)
+    lost_writes: set[str] = attrs.field(factory=set)
     """Ids of the writes whose only replica was lost."""
 
     undone: set[Dot] = attrs.field(factory=set)
@@ -85,7 +85,7 @@ class Losses:
         row, actor, counter = dot
         return any(counter <= lost.get(actor, 0) for lost in self.lost.get(row, ()))
 
-    def note_put_back(self, name: str, row: bytes, old: Record, now: Record) -> None:
+    def record_rollback(self, name: str, row: bytes, old: Record, now: Record) -> None:
         """Record the versions restored by a disk rollback, and exempt those already purged.
 
         `was_revived` covers purges that the drive agreed to earlier, but that complete later.
@@ -109,7 +109,7 @@ class Losses:
             self.put_back.add(write.id)
         return True
 
-    def note_lost(self, row: bytes, old: Record, now: Record) -> None:
+    def record_loss(self, row: bytes, old: Record, now: Record) -> None:
         """Record the data lost when a record regressed from `old` to `now`, unless replicated."""
         self._note_undone(row, old)
         gone = {a: c for a, c in old.context.items() if c > now.context.get(a, 0)}
@@ -124,7 +124,7 @@ class Losses:
             held = any(m.holds(row, version.actor, version.counter) for m in self.mirrors.values())
             write = self.history.by_etag.get(version.etag)
             if write is not None and not held:
-                self.unkeepable.add(write.id)
+                self.lost_writes.add(write.id)
 
     def _note_undone(self, row: bytes, old: Record) -> None:
         """Record the versions that only the lost record `old` had superseded.

@@ -78,7 +78,7 @@ class Connector:
         end = TcpEndpoint(reactor, here, self.getDestination())
         end.connector = self
         network = machine.network
-        _Greeting(network, end, network.machines[self._host], self._port).set_out()
+        _Handshake(network, end, network.machines[self._host], self._port).send_syn()
         return end
 
 
@@ -98,7 +98,7 @@ AGAIN_S = tuple(backoff(retries, 1.0) for retries in range(6))
 """SYN retransmission delays (RFC 6298), for Linux's default `tcp_syn_retries` of 6."""
 
 
-class _Greeting:
+class _Handshake:
     """A TCP handshake: SYN, then SYN-ACK or RST, with retransmission over blocked links."""
 
     def __init__(self, network: Network, near: TcpEndpoint, there: Machine, port: int) -> None:
@@ -108,7 +108,7 @@ class _Greeting:
         self._port = port
         self._again = iter(AGAIN_S)
 
-    def set_out(self) -> None:
+    def send_syn(self) -> None:
         """Send the SYN, unless the client has given up or is dead."""
         if self._near.connector is None or self._near.reactor.dead:
             return
@@ -125,7 +125,7 @@ class _Greeting:
             return
         firewall = self._network.path(near.machine.ip, there.ip).firewall
         if not self._passes(near.machine, there) or not there.up or firewall == "drop":
-            self._later(self.set_out)
+            self._later(self.send_syn)
             return
         back = self._network.path(there.ip, near.machine.ip)
         port = there.tcp.get(self._port)
@@ -133,7 +133,7 @@ class _Greeting:
             self._network.later(self._network.delay(back), self._refused)
             return
         if port.is_full:
-            self._later(self.set_out)
+            self._later(self.send_syn)
             return
         far = TcpEndpoint(port.reactor, near.getPeer(), near.getHost())
         near.join(far)
@@ -156,7 +156,7 @@ class _Greeting:
             error = ConnectionRefusedError("Connection refused")
             self._near.reactor.soon(self._near.failIfNotConnected, error)
         else:
-            self._later(self.set_out)
+            self._later(self.send_syn)
 
     def _accepted(self) -> None:
         if self._waits(self._there, self._near.machine, self._accepted):

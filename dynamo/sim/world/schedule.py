@@ -20,7 +20,7 @@ from zope.interface import implementer
 START_S = 1000.0
 """Initial virtual time. Nonzero, so that it cannot be mistaken for an unset value."""
 
-DEBRIS_MIN = 10_000
+CANCELLED_MIN = 10_000
 """Minimum number of cancelled entries before the heap is compacted."""
 
 WAIT_MAX_S = 3600.0
@@ -141,7 +141,7 @@ class Schedule:
         """Release a cancelled call's references, and compact the heap if it is mostly stale."""
         call.act = call.arguments = call.keywords = None  # type: ignore[assignment]
         self._debris += 1
-        if self._debris > DEBRIS_MIN and self._debris * 2 > len(self._heap):
+        if self._debris > CANCELLED_MIN and self._debris * 2 > len(self._heap):
             self._heap = [e for e in self._heap if e[2].due and e[2].getTime() == e[0]]
             heapify(self._heap)
             self._debris = 0

@@ -57,11 +57,11 @@ class Disseminator:
             self.rumours.clear()
             return
         for entry in targets:
-            self.send_news(entry)
+            self.send_updates(entry)
         if self.rumours:
             local.timers.set((self._gossip,), local.now + local.settings.gossip_interval)
 
-    def send_news(self, entry: Entry) -> None:
+    def send_updates(self, entry: Entry) -> None:
         """Send queued updates to a member, preceded by its own status if it is suspect or dead."""
         entry.told = self._local.now
         self.send(entry.member.address, GossipMessage(self._local.origin), entry)
@@ -107,7 +107,9 @@ class Disseminator:
 
         Such pings come in bursts, and would waste retransmissions on dead members.
         """
-        beside = self._table.running_beside(message.target) if isinstance(message, Ping) else ()
+        beside = (
+            self._table.running_on_same_host(message.target) if isinstance(message, Ping) else ()
+        )
         return any(entry.member.liveness is Liveness.SUSPECT for entry in beside)
 
     def _listens(self, entry: Entry) -> bool:

@@ -45,7 +45,7 @@ numbers needed to refute it."""
 
 
 @attrs.define
-class Question:
+class Challenge:
     """A pending challenge that asks a member to confirm its record."""
 
     member: MemberRecord
@@ -68,7 +68,7 @@ class Introductions:
     _disseminator: Disseminator
     _liveness: LivenessRules
     _refutation: Refutation
-    _questions: dict[int, Question] = attrs.field(factory=dict)
+    _challenges: dict[int, Challenge] = attrs.field(factory=dict)
     """Pending challenges by ping sequence number."""
     _numbers: dict[tuple[str, int, str], int] = attrs.field(factory=dict)
     """Challenge numbers by (name, identity, address)."""
@@ -129,10 +129,10 @@ class Introductions:
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it matches no pending challenge."""
-        question = self._questions.get(number)
-        if question is None:
+        challenge = self._challenges.get(number)
+        if challenge is None:
             return False
-        member = question.member
+        member = challenge.member
         if (origin.name, origin.identity) == (member.name, member.identity):
             if origin.incarnation >= member.incarnation:
                 self._answered(number)
@@ -143,7 +143,7 @@ class Introductions:
     def streamed(self, number: int, outcome: Outcome) -> None:
         """Handle the outcome of a TCP challenge."""
         self._streams.discard(number)
-        if number in self._questions:
+        if number in self._challenges:
             if outcome == "answered":
                 self._answered(number)
             else:
@@ -151,12 +151,12 @@ class Introductions:
 
     def _ask_again(self, number: int) -> None:
         """Retry an unanswered challenge, or drop the record after the last attempt."""
-        question = self._questions[number]
-        if question.pings > 0:
-            self._ping(number, question)
-        elif question.stream and len(self._streams) < STREAMS_MAX and number not in self._streams:
+        challenge = self._challenges[number]
+        if challenge.pings > 0:
+            self._ping(number, challenge)
+        elif challenge.stream and len(self._streams) < STREAMS_MAX and number not in self._streams:
             self._streams.add(number)
-            self._local.effects.append(ProbeByStream(question.member, number))
+            self._local.effects.append(ProbeByStream(challenge.member, number))
             self._wait(number, self._local.settings.probe_interval)
         else:
             self._forget(number)
@@ -171,24 +171,24 @@ class Introductions:
         heard = update.member
         number = self._numbers.get(_confirmed_parts(heard))
         if number is not None:
-            question = self._questions[number]
-            question.stream = question.stream or stream
-            if heard.claim > question.member.claim:
-                question.member = heard
+            challenge = self._challenges[number]
+            challenge.stream = challenge.stream or stream
+            if heard.claim > challenge.member.claim:
+                challenge.member = heard
             return
-        if len(self._questions) >= WAITING_MAX:
+        if len(self._challenges) >= WAITING_MAX:
             self._local.add_count("hearsay")
-            self._forget(next(iter(self._questions)))
+            self._forget(next(iter(self._challenges)))
         number = self._local.rng.getrandbits(32)
         pings = PINGS_MAX if member else 1
-        question = Question(heard, update.source, cause, pings, stream)
-        self._questions[number] = question
+        challenge = Challenge(heard, update.source, cause, pings, stream)
+        self._challenges[number] = challenge
         self._numbers[_confirmed_parts(heard)] = number
-        self._ping(number, question)
+        self._ping(number, challenge)
 
-    def _ping(self, number: int, question: Question) -> None:
-        question.pings -= 1
-        member = question.member
+    def _ping(self, number: int, challenge: Challenge) -> None:
+        challenge.pings -= 1
+        member = challenge.member
         ping = Ping(self._local.origin, number, member.name, member.identity)
         self._disseminator.send(member.address, ping)
         self._wait(number, self._local.settings.probe_timeout)
@@ -197,14 +197,14 @@ class Introductions:
         self._local.timers.set((self._ask_again, number), self._local.now + seconds)
 
     def _answered(self, number: int) -> None:
-        question = self._questions[number]
+        challenge = self._challenges[number]
         self._forget(number)
-        alive = question.member.with_liveness(Liveness.ALIVE)
-        self.learn(Update(alive, question.source), question.cause)
+        alive = challenge.member.with_liveness(Liveness.ALIVE)
+        self.learn(Update(alive, challenge.source), challenge.cause)
 
     def _forget(self, number: int) -> None:
-        question = self._questions.pop(number)
-        del self._numbers[_confirmed_parts(question.member)]
+        challenge = self._challenges.pop(number)
+        del self._numbers[_confirmed_parts(challenge.member)]
         self._local.timers.cancel((self._ask_again, number))
 
 

@@ -76,7 +76,7 @@ class MemberTable:
         """Return the number of hosts believed to be up, including the host of this node, `me`."""
         return len(self._running) + (host_of(me) not in self._running)
 
-    def running_beside(self, name: str) -> list[Entry]:
+    def running_on_same_host(self, name: str) -> list[Entry]:
         """Return the other running members on the same host as `name`, in process order."""
         names = sorted(self._running.get(host_of(name), ()), key=index_of)
         return [self._entries[other] for other in names if other != name]

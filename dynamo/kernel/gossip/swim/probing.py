@@ -81,7 +81,9 @@ class Prober:
         local = self._local
         interval = local.settings.probe_interval
         if not is_first(local.me.name):
-            interval *= max(FURTHER_SLOWER_MIN, 1 + len(self._table.running_beside(local.me.name)))
+            interval *= max(
+                FURTHER_SLOWER_MIN, 1 + len(self._table.running_on_same_host(local.me.name))
+            )
         local.timers.set((self.probe_next,), local.now + local.awareness.scale(interval))
         # A primary process continues until it has probed a member on another host.
         watches_hosts = is_first(local.me.name) and self._table.hosts_running(local.me.name) > 1
@@ -171,7 +173,7 @@ class Prober:
             count,
             lambda e: e.member.liveness is Liveness.ALIVE and host_of(e.member.name) not in hosts,
         )
-        beside = [e for e in self._table.running_beside(me) if e.member.name != target]
+        beside = [e for e in self._table.running_on_same_host(me) if e.member.name != target]
         return [*chosen, *(e for e in beside if e.member.liveness is Liveness.ALIVE)][:count]
 
     def ack(self, origin: MemberId, number: int) -> bool:
@@ -225,7 +227,7 @@ class Prober:
         if entry and entry.member.claim == probe.member.claim and entry.member.is_running:
             self._local.add_count("probes_failed")
             self._liveness.suspect(entry, refused=probe.refused)
-            for other in self._table.running_beside(entry.member.name):
+            for other in self._table.running_on_same_host(entry.member.name):
                 self.probe_soon(other)
 
     def _by_stream_only(self, probe: Probe) -> None:

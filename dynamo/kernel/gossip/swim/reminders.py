@@ -94,7 +94,7 @@ class Reminders:
                 waiting.suspected = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
                     self._liveness.suspect(entry, refused=False)
-                self._disseminator.send_news(entry)
+                self._disseminator.send_updates(entry)
             waiting.sent += 1
             self._send(entry, number)
             later = self._local.now + step_s(self._local.settings)

@@ -14,7 +14,7 @@ from dynamo.sim.faults import pauses
 from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.run import plan
-from dynamo.sim.world.history import BucketChange, Outcome, ReadRow, Write
+from dynamo.sim.world.history import BucketChange, ObservedRead, Outcome, Write
 from dynamo.sim.world.plan import Script
 from tests.sim.test_oracle_operations import Run
 
@@ -96,9 +96,9 @@ class Rest:
     def running(self) -> list[str]:
         return ["n1", "n2"]
 
-    def reads(self, work: list[tuple[str, tuple[str, str], int]]) -> list[ReadRow]:
+    def reads(self, work: list[tuple[str, tuple[str, str], int]]) -> list[ObservedRead]:
         shown = frozenset(self.shown.split())
-        return [ReadRow(*place, 0, node, 90, 91, shown, r=r) for node, place, r in work]
+        return [ObservedRead(*place, 0, node, 90, 91, shown, r=r) for node, place, r in work]
 
 
 def change(deletes: bool, begun: float, ended: float, outcome: Outcome = "acked") -> BucketChange:
