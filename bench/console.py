@@ -39,7 +39,7 @@ def running_node() -> Iterator[str]:
         node.start()
         try:
             deadline = time.monotonic() + START_S
-            while "The cluster begins" not in node.log_text():
+            while "The cluster was bootstrapped" not in node.log_text():
                 if not node.running or time.monotonic() > deadline:
                     sys.exit(f"The node did not start:\n{node.log_text()}")
                 time.sleep(0.1)

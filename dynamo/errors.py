@@ -53,8 +53,8 @@ class ClientLeft(BadRequest):
     def __init__(self) -> None:
         super().__init__(
             "client_left",
-            "The client closed the connection, or its sending side, before the change was made, so "
-            "nothing was changed. Keep both open until the answer arrives.",
+            "The client closed the connection, or its sending side, before the change was made, "
+            "so nothing was changed. Keep both open until the response arrives.",
         )
 
 
@@ -112,7 +112,7 @@ class TooManyBuckets(CallersFault):
 
     def __init__(self, whose: str, limit: int, name: str) -> None:
         super().__init__(
-            f"{whose} {limit} buckets already, and may have no more. Delete one, or ask the "
+            f"{whose} {limit} buckets already, which is the limit. Delete one, or ask the "
             f"operator to raise limits.{name}."
         )
 
@@ -128,9 +128,8 @@ class SettingsFull(CallersFault):
 
     def __init__(self, whose: str) -> None:
         super().__init__(
-            f"The buckets {whose}, with their settings and rights, take all the memory that they "
-            "may take on each node. Delete some, or ask the operator to raise "
-            "limits.settings_bytes."
+            f"The buckets {whose}, with their settings and permissions, have reached their memory "
+            "limit on each node. Delete some, or ask the operator to raise limits.settings_bytes."
         )
 
 
@@ -200,9 +199,9 @@ class TooManyVersions(CallersFault):
 
     def __init__(self, count: int) -> None:
         super().__init__(
-            f"This file already has {count} concurrent versions, because clients wrote it with "
-            "outdated contexts. Read the file and send the context of that answer with your write, "
-            "which then replaces the versions you have read."
+            f"This file already has {count} siblings, because clients wrote it with outdated "
+            "contexts. Read the file and send the context of that response with your write, "
+            "which then replaces the siblings you have read."
         )
 
 

@@ -71,20 +71,20 @@ class Options(usage.Options):
     synopsis = "--conf FILE"
     longdesc = (
         "Runs one node of a leaderless object store until SIGTERM or Ctrl-C. Any node answers "
-        "any request; nodes find each other by gossip through the seeds that FILE names. "
-        "In the foreground: twistd -n dynamo --conf node.yaml. This writes no pid file unless "
-        "you give --pidfile, so you can start several nodes in one folder. "
-        "As a daemon: twistd --pidfile=n1.pid --logfile=n1.log dynamo --conf n1.yaml. "
-        "conf/node.yaml in the repository explains every setting and shows its default."
+        "any request; nodes find each other by gossip through the seeds that FILE names. In the "
+        "foreground: twistd -n dynamo --conf node.yaml. This writes no pid file unless you give "
+        "--pidfile, so you can start several nodes in one directory. As a daemon: twistd "
+        "--pidfile=n1.pid --logfile=n1.log dynamo --conf n1.yaml. conf/node.yaml in the "
+        "repository explains every setting and shows its default."
     )
     optParameters = [  # noqa: RUF012
         [
             "conf",
             "c",
             None,
-            "The node's YAML file. It is required, unless DYNAMO_LISTEN_API and other variables "
-            "have the settings. A relative path starts at the current folder. "
-            "A relative data_dir in the file starts at the folder of the file.",
+            "The node's YAML file. Required unless DYNAMO_LISTEN_API and other variables provide "
+            "the settings. A relative path is resolved against the current directory, and a "
+            "relative data_dir against the directory of the file.",
         ]
     ]
     compData = usage.Completions(optActions={"conf": usage.CompleteFiles("*.yaml")})
@@ -174,7 +174,7 @@ class NodeService(MultiService):
             self._restarter.restart_on_request()
 
         def requested() -> None:
-            log.make_logger().info("This node starts again, with its new configuration.")
+            log.make_logger().info("This node is restarting with its new configuration.")
             self._stop_and(again, reactor, stop_s)
 
         def watch() -> None:
@@ -329,8 +329,8 @@ def _heed_further_members(node: Node) -> None:
     def look() -> None:
         if len(view.layout.members_of(view.name)) > 1 and SUPERVISED not in os.environ:
             log.make_logger().warn(
-                "This node had more processes, and their data is missing. It starts them again, "
-                "so that they can leave the ring."
+                "This node previously had more processes, and their data is missing. It starts "
+                "them again, so that they can leave the ring."
             )
             os.environ[SUPERVISED] = "1"
             with suppress(OSError):  # The self-check reports a disk that cannot be written.

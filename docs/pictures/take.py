@@ -149,7 +149,7 @@ def main() -> None:
         page.wait("document.querySelector('.nodes td')")
         time.sleep(TRAFFIC_S)
         send("POST", f"{base}demo/kill", b'{"name":"n3"}', Content_Type="application/json")
-        page.wait("document.querySelector('h1').innerText.startsWith('n3 is away')", 30)
+        page.wait("document.querySelector('h1').innerText.startsWith('n3 is down')", 30)
         time.sleep(AWAY_S)
         save(page, "cluster")
         page = browser.open(f"{node}#/files/photos/harbour%20at%20dusk.svg", *SIZE)

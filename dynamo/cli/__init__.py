@@ -80,7 +80,8 @@ def _run() -> None:
     except UnicodeEncodeError as error:
         status = 2
         last_words = (
-            f"{error.object[:200]!a} has bytes that are no text here. Check LANG and LC_ALL."
+            f"{error.object[:200]!a} contains bytes that are invalid in this locale. Check LANG "
+            "and LC_ALL."
         )
     except click.Abort as abort:
         if isinstance(abort.__cause__, KeyboardInterrupt):
@@ -90,9 +91,9 @@ def _run() -> None:
         if sys.flags.dev_mode:
             raise
         last_words = (
-            f"dynamo could not go on ({type(error).__name__}). Check that the address is that of a "
-            "node, and that this command is not older than the node. If both are true, this is a "
-            "bug. PYTHONDEVMODE=1 shows the details for a report."
+            f"dynamo failed unexpectedly ({type(error).__name__}). Check that the address is that "
+            "of a node, and that this command is not older than the node. If both are true, this "
+            "is a bug. PYTHONDEVMODE=1 shows the details for a report."
         )
     for stream, text in ((sys.stdout, ""), (sys.stderr, last_words and f"{last_words}\n")):
         try:
@@ -109,7 +110,7 @@ def _describe(error: OSError) -> str:
     if error.filename:
         return f"{error.filename!r} cannot be used: {error.strerror}."
     if error.errno == errno.ENOENT:
-        return "The current folder does not exist any more. Change to another one."
+        return "The current directory no longer exists. Change to another one."
     return "" if error.errno == errno.EPIPE else f"The output cannot be written: {error.strerror}."
 
 

@@ -18,15 +18,15 @@ def room_sentences(room: Mapping[str, Any]) -> Iterator[str]:
     if room["used"] is None or room["fits"] is None:
         return
     disks, copies = room["disks"], room["copies"]
-    each = f" with {copies} copies each" if copies > 1 else ""
+    each = f" with {copies} replicas each" if copies > 1 else ""
     for code, fits in room.get("fits_coded", {}).items():
-        each += f", or {size(fits)} of large files coded as {code}"
+        each += f", or {size(fits)} of large files with {code} erasure coding"
     yield (
-        f"Files take {size(room['used'])}, and {size(room['fits'])} more fit{each}. "
-        f"The disks have {size(disks['free'])} free of {size(disks['size'])}."
+        f"Files take {size(room['used'])}. Remaining capacity: {size(room['fits'])}{each}. The "
+        f"disks have {size(disks['free'])} free of {size(disks['size'])}."
     )
     if room["not_counted"]:
-        yield f"That is without {names(room['not_counted'])}, whose room is not known now."
+        yield f"This excludes {names(room['not_counted'])}, whose capacity is currently unknown."
     largest = [bucket for bucket in room["buckets"][:BUCKETS_MAX] if bucket["bytes"]]
     if largest:
         parts = [f"{bucket['name']} {size(bucket['bytes'])}" for bucket in largest]
@@ -40,15 +40,18 @@ def room_sentences(room: Mapping[str, Any]) -> Iterator[str]:
 def _outlook(room: Mapping[str, Any]) -> Iterator[str]:
     growth, full_in_s = room["growth"], room["full_in_seconds"]
     if growth is None:
-        yield "The growth is known after the first hour."
+        yield "The growth rate is available after the first hour."
     else:
         change = f"{'grew' if growth['bytes'] > 0 else 'shrank'} by {size(abs(growth['bytes']))}"
         time = _long_time(growth["days"] * DAY_S)
-        yield f"Files {change if growth['bytes'] else 'did not grow'} in {time}."
+        yield f"Usage {change if growth['bytes'] else 'did not grow'} in {time}."
     if full_in_s is not None and full_in_s < FAR_S:
-        yield f"At this pace the disk of {room['full_first']} is full in {_long_time(full_in_s)}."
+        yield (
+            f"At this rate the disk of {room['full_first']} will be full in "
+            f"{_long_time(full_in_s)}."
+        )
     elif full_in_s is not None:
-        yield "At this pace the room lasts for more than five years."
+        yield "At this rate the capacity lasts for more than five years."
 
 
 def _long_time(seconds: float) -> str:

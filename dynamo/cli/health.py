@@ -26,10 +26,10 @@ ASKED_AT_ONCE = 8
 MEMBER_ANSWER_S = 2.0
 
 _STATUSES = {"bad": BAD, "warn": WARN}
-_DISK_STATES = {"away": "is away", "joining": "gets its share", "leaving": "is being removed"}
+_DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is being removed"}
 _RANKS = {"bad": 0, "warn": 1}
 
-DISK_STATES = {"disk_hangs": "disk hangs", "disk_fails": "disk fails"}
+DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing"}
 """The state of a node whose only disk has one of these problems."""
 
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
@@ -85,13 +85,19 @@ def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     """Yield the problems that can be seen from outside a node whose release does not tell any."""
     node, members = cluster["node"], [m for m in cluster["members"] if belongs(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
-        yield _problem("node_away", "warn", name, f"{name} is away.", f"Start {name} again.")
+        yield _problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
     if why := why_not_ready(client):
         # No file is affected if the node only joins or leaves.
         is_active = any(m["name"] == node and m["role"] == "active" for m in members)
         says = f"{node} is not ready. {why}"
         yield _problem("not_ready", "bad" if is_active else "warn", node, says)
-    yield _problem("older_release", "note", node, tells_no_problems(node), "Ask a newer node.")
+    yield _problem(
+        "older_release",
+        "note",
+        node,
+        tells_no_problems(node),
+        "Query a node that runs a newer release.",
+    )
 
 
 def _problem(code: str, severity: str, about: str, says: str, *remedies: str) -> Json:
@@ -104,7 +110,7 @@ def why_not_ready(client: NodeClient) -> str:
     try:
         answer = client.look("/readyz")
     except ConnectionRefusedError:
-        return "It does not run."  # The other members may need seconds to notice.
+        return "It is not running."  # The other members may need seconds to notice.
     except (OSError, HTTPException):
         return ""  # Its address may be out of reach from here, while the other members see it.
     return client.failure(answer).message if answer.status == 503 else ""
@@ -112,7 +118,7 @@ def why_not_ready(client: NodeClient) -> str:
 
 def tells_no_problems(node: str) -> str:
     """Return the sentence for a node without `/v1/problems`."""
-    return f"{node} runs an older release, which does not tell its problems, such as a full disk."
+    return f"{node} runs an older release, which does not report its problems, such as a full disk."
 
 
 def exit_status(problems: Iterable[Json]) -> int:
@@ -130,17 +136,17 @@ def state_of(member: Json, away_s: float | None = None) -> str:
     """Return the state of a member in a few words. `away_s` says how long it has been away."""
     liveness, refill = member["liveness"], member.get("refill")
     if liveness in ("dead", "left"):
-        word = "away" if liveness == "dead" else "stopped"
+        word = "down" if liveness == "dead" else "stopped"
         return word if away_s is None else f"{word} for {span(away_s)}"
     if liveness == "suspect":
-        return "does not answer"
+        return "unresponsive"
     if away := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
-        return f"{len(away)} of {spoken_count(len(member['disks']), 'disk')} away"
+        return f"{len(away)} of {spoken_count(len(member['disks']), 'disk')} down"
     if missing := _missing_processes(member):
-        return f"{len(missing)} of {len(processes_of(member))} processes away"
+        return f"{len(missing)} of {len(processes_of(member))} processes down"
     if refill:
-        return f"restores its disk, {spoken_count(refill['partitions_left'], 'partition')} left"
-    return {"active": "well", "joining": "joins", "leaving": "leaves"}.get(member["role"], "well")
+        return f"recovering, {spoken_count(refill['partitions_left'], 'partition')} left"
+    return str(member["role"]) if member["role"] in ("joining", "leaving") else "healthy"
 
 
 def processes_of(member: Json) -> list[Json]:
@@ -206,8 +212,10 @@ def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer |
         return answer, moving
     reasons = printable(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not moving:
-        raise Failure(f"{reasons} Waiting repairs no lost file. See `dynamo doctor`.", BAD)
-    return answer, f"{reasons} {moving or 'If this lasts, run `dynamo doctor`.'}"
+        raise Failure(
+            f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.", BAD
+        )
+    return answer, f"{reasons} {moving or 'If this persists, run `dynamo doctor`.'}"
 
 
 def ask_redundancy(client: NodeClient) -> Json | None:
@@ -234,21 +242,21 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
     change = cluster.get("change")
     found = []
     if away:
-        found.append(f"{names(away)} {'is' if len(away) == 1 else 'are'} away.")
+        found.append(f"{names(away)} {'is' if len(away) == 1 else 'are'} down.")
     if lacking:
         one = len(lacking) == 1
         found.append(
-            f"The process{'' if one else 'es'} {names(lacking)} {'is' if one else 'are'} away."
+            f"The process{'' if one else 'es'} {names(lacking)} {'is' if one else 'are'} down."
         )
     for node, disk in list_disks(member for member in members if member["name"] not in away):
         if words := _DISK_STATES.get(disk["state"]):
             found.append(f"The disk {disk['folder'] or disk['name']} of {node} {words}.")
     if restoring:
-        verb = "restores" if len(restoring) == 1 else "restore"
-        found.append(f"{names(restoring)} still {verb} lost data.")
+        verb = "is" if len(restoring) == 1 else "are"
+        found.append(f"{names(restoring)} {verb} still recovering lost data.")
     if hints:
-        verb = "keeps" if len(keepers) == 1 else "keep"
-        found.append(f"{names(keepers)} {verb} {spoken_count(hints, 'write')} for others.")
+        verb = "holds" if len(keepers) == 1 else "hold"
+        found.append(f"{names(keepers)} {verb} {spoken_count(hints, 'hint')} for other nodes.")
     if change:
         found.append(change_text(change))
     elif joining := [p["name"] for m in members for p in processes_of(m) if _joins(p)]:
@@ -259,15 +267,15 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
 def change_text(change: Json) -> str:
     """Return a sentence on a change of the ring in progress."""
     joining, leaving = change.get("joining") or (), change.get("leaving") or ()
-    who = [f"{names(joining)} {'joins' if len(joining) == 1 else 'join'}"] if joining else []
-    who += [f"{names(leaving)} {'leaves' if len(leaving) == 1 else 'leave'}"] if leaving else []
+    who = [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
+    who += [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []
     if regrouping := change.get("regrouping"):
-        verb = "gets" if len(regrouping) == 1 else "get"
-        who.append(f"{names(regrouping)} {verb} another number of processes")
-    text = " and ".join(who) or "The ring changes"
+        verb = "is" if len(regrouping) == 1 else "are"
+        who.append(f"{names(regrouping)} {verb} changing the number of processes")
+    text = " and ".join(who) or "The ring is changing"
     left, seconds = change.get("partitions_left"), change.get("seconds_left")
     if change.get("missing"):
-        return f"{text}, which waits for {names(change['missing'])}."
+        return f"{text}, waiting for {names(change['missing'])}."
     if left:
         text += f", {spoken_count(left, 'partition')} left"
     if seconds:

@@ -44,7 +44,7 @@ def check_clock(node: str, ahead_s: float) -> Finding:
     return Finding(
         "warn",
         f"The clock is {span(abs(ahead_s))} {word} that of {printable(node)}.",
-        "Let the machine set its clock by NTP:  timedatectl set-ntp true",
+        "Enable NTP: timedatectl set-ntp true",
     )
 
 
@@ -64,7 +64,9 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
             check_usable(config, path, os.environ)
             yield Finding("ok", "Its ports are free.")
     except ConfigError as error:
-        yield Finding("bad", printable(str(error)), "Correct the file. The node does not start.")
+        yield Finding(
+            "bad", printable(str(error)), "Correct the file. The node cannot start with it."
+        )
         return
     yield _check_disk(str(config.node.data_dir))
     yield from _check_seeds(config)
@@ -91,7 +93,7 @@ def _check_disk(folder: str) -> Finding:
             "bad", f"{printable(there)} cannot be written by this user.", "Change its owner."
         )
     if space.free < SPACE_MIN * space.total:
-        return Finding("warn", says, "Make room, or add a node.")
+        return Finding("warn", says, "Free up disk space, or add a node.")
     return Finding("ok", says)
 
 
@@ -111,5 +113,5 @@ def _check_seeds(config: Config) -> Iterator[Finding]:
         yield Finding(
             "note" if len(silent) < len(seeds) else "warn",
             f"{names(silent)} of cluster.seeds cannot be reached.",
-            "Check that these nodes run, and that firewalls let TCP and UDP through.",
+            "Check that these nodes are running, and that firewalls allow TCP and UDP.",
         )

@@ -12,9 +12,9 @@ from dynamo.client.command_aliases import no_such_verb
 from dynamo.client.session import Session
 
 SECTIONS = {
-    "Look": ("status", "doctor", "watch", "trace", "audit", "where"),
+    "Monitoring": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cat", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
-    "Copies elsewhere": ("backup", "mirror", "remote"),
+    "Backup and replication": ("backup", "mirror", "remote"),
     "Events": ("webhook",),
     "Access": ("login", "key", "token", "secret"),
     "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "scrub", "wait", "unit", "demo"),
@@ -78,15 +78,19 @@ class VerbGroup(click.Group):
 
 
 @click.group(cls=VerbGroup, context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--node", metavar="URL", help="A node of the cluster. Each verb has this option too.")
+@click.option(
+    "--node",
+    metavar="URL",
+    help="The node to connect to. Every subcommand also accepts this option.",
+)
 @click.version_option(__version__, message="%(version)s")
 @click.pass_context
 def root(ctx: click.Context, node: str | None) -> None:
-    """Use a dynamo cluster and look after it.
+    """Use and administer a dynamo cluster.
 
-    Files are named BUCKET/KEY, such as photos/2026/cat.jpg. The command asks the node in --node or
-    DYNAMO_NODE, the one of `dynamo login`, or else the one on this machine. If that node is down,
-    it asks another member.
+    Files are named BUCKET/KEY, such as photos/2026/cat.jpg. The command connects to the node given
+    by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it
+    fails over to another member.
     """
     if os.environ.get("NO_COLOR"):
         ctx.color = False

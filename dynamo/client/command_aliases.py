@@ -33,5 +33,7 @@ def no_such_verb(name: str, known: Iterable[str]) -> str:
     from difflib import get_close_matches
 
     close = _SIMILAR.get(name) or next(iter(get_close_matches(name, known, 1)), "")
-    advice = f"Did you mean `dynamo {close}`?" if close else "`dynamo --help` lists all verbs."
-    return f"There is no verb {name!r}. {advice}"
+    advice = (
+        f"Did you mean `dynamo {close}`?" if close else ("`dynamo --help` lists all subcommands.")
+    )
+    return f"There is no subcommand {name!r}. {advice}"

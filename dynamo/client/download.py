@@ -45,7 +45,7 @@ class Download:
         self.headers: HTTPMessage = self._response.headers
         length = self.headers.get("Content-Length")
         if length is None:
-            raise Failure("The answer does not say how long the file is. Ask a node directly.")
+            raise Failure("The response has no Content-Length. Connect to a node directly.")
         self.size = int(length)
         self.etag = self.headers["ETag"]
 
@@ -61,7 +61,9 @@ class Download:
             except (OSError, HTTPException):
                 breaks += 1
                 if breaks > BREAKS_MAX:
-                    raise Failure("The connection breaks again and again.") from None
+                    raise Failure(
+                        "The download failed because the connection was lost too often."
+                    ) from None
                 self._client.give_up_node()
                 self._go_on_from(received)
                 continue

@@ -194,8 +194,8 @@ def check_credential(text: str, source: str) -> str:
     text = text.strip().removeprefix(MARK)
     if not text.isprintable() or max(text, default="") > "\xff":
         raise Failure(
-            f"{source} has a character that no key or token has, such as a curly quote or a line "
-            "break. Copy it again.",
+            f"{source} has a character that is invalid in a key or token, such as a curly quote "
+            "or a line break. Copy it again.",
             WRONG_USE,
         )
     return tidy_key(text)
@@ -208,7 +208,7 @@ def read_piped() -> str:
     for data in (line, line + b"\0"):
         with suppress(ValueError):
             return decode_text(data).strip()
-    raise Failure("The standard input is not UTF-8. Give the secret alone.", WRONG_USE)
+    raise Failure("The standard input is not UTF-8. Pass only the secret.", WRONG_USE)
 
 
 def _read_ca(path: str) -> str:

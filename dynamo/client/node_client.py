@@ -89,8 +89,8 @@ class Advice(NamedTuple):
 
 
 COMMAND_ADVICE = Advice(
-    other_node="name another one with --node.",
-    first_node=" If this machine has no node yet, `dynamo init` makes one.",
+    other_node="specify another one with --node.",
+    first_node=" If this machine has no node yet, `dynamo init` creates one.",
     log_in="Log in with `dynamo login`.",
     use_tls="Use --node https://{node}.",
     trust="run `dynamo login {node} --ca FILE`",
@@ -117,7 +117,9 @@ class NodeAnswer(NamedTuple):
         try:
             return json.loads(self.body)
         except ValueError:
-            raise Failure("The answer is not JSON. Is this address really a node's?") from None
+            raise Failure(
+                "The response is not JSON. Check that this is the address of a node."
+            ) from None
 
 
 class _PlainConnection(HTTPConnection):
@@ -221,8 +223,8 @@ class NodeClient:
         answer = self.ask("GET", "/v1/cluster", accept=(404,))
         if answer.status == 404:
             raise Failure(
-                f"{short(self.nodes.current)} is not where a node serves clients. That address is "
-                "listen.api in the node's configuration.",
+                f"{short(self.nodes.current)} is not the API port of a node. Use listen.api from "
+                "the node's configuration.",
                 ends_all=True,
             )
         self.nodes.learn(answer.json())
@@ -285,8 +287,8 @@ class NodeClient:
                     raise self._untrusted(error) from None
                 if sent and not repeat:
                     raise Failure(
-                        f"The connection broke before the answer came ({_why(error)}). The request "
-                        "may have been carried out. Look at `dynamo status`."
+                        f"The connection was lost before the response arrived ({_why(error)}). "
+                        "The request may have been carried out. Check `dynamo status`."
                     ) from None
                 # A node may have closed an idle connection just before it was used again.
                 if not reused or isinstance(error, TimeoutError):
@@ -300,14 +302,14 @@ class NodeClient:
         detail = text or _field(answer, "detail")
         code = _field(answer, "code") or _field(answer, "error")
         if not detail:
-            detail = f"{short(self.nodes.current)} answered with status {answer.status}."
+            detail = f"{short(self.nodes.current)} responded with status {answer.status}."
             if answer.status < 500:
-                detail += " Is this listen.api of a node, and not its port for S3 or for nodes?"
+                detail += " Is this listen.api of a node, and not its S3 or cluster port?"
         if code == "no_credentials" and not text:
             node = self.nodes.current
             if self._login.has_credentials and not self._login.credentials(node, "/"):
                 advice = self._advice.use_tls.format(node=short(node))
-                detail += f" Yours is only sent over TLS. {advice}"
+                detail += f" Your credential is only sent over TLS. {advice}"
             else:
                 detail += f" {self._advice.log_in}"
         status = STATUSES.get(answer.status, NOT_DONE)
@@ -326,7 +328,7 @@ class NodeClient:
         self.close()
         others = self.nodes.others({self.nodes.current})
         if others:
-            self.nodes.turn_to(others[0], "broke off")
+            self.nodes.turn_to(others[0], "dropped the connection")
 
     def close(self) -> None:
         """Close the connection. The next request opens another one."""
@@ -400,7 +402,7 @@ class NodeClient:
         where = short(self.nodes.current)
         if not isinstance(error, SSLCertVerificationError):
             plain = where.replace("https://", "http://")
-            text = f"{where} does not talk TLS. A node without a certificate is at {plain}."
+            text = f"{where} does not use TLS. A node without a certificate is at {plain}."
         elif error.verify_code in _WRONG_NAME:
             text = (
                 f"The certificate of {where} is for another host name. Use the address in the "
@@ -408,12 +410,12 @@ class NodeClient:
             )
         elif error.verify_code in _WRONG_TIME:
             text = (
-                f"The certificate of {where} has ended or has not begun. Check the clocks of both "
-                "machines. If they are right, renew the certificate."
+                f"The certificate of {where} has expired or is not valid yet. Check the clocks of "
+                "both machines. If they are right, renew the certificate."
             )
         else:
             text = (
-                f"The certificate of {where} is not trusted. If the node made it by itself, "
+                f"The certificate of {where} is not trusted. If the node generated it, "
                 f"{self._advice.trust.format(node=where)} with the file secrets/ca.pem from its "
                 f"data directory. OpenSSL reports {error.reason}."
             )
@@ -469,7 +471,7 @@ class NodeClient:
                 start = "Check the address"
             hint = self._advice.first_node if self.nodes.has_never_answered else ""
             raise Unreachable(
-                f"No node answers at {asked} ({_why(error)}).",
+                f"No node responds at {asked} ({_why(error)}).",
                 f"{start}, or {self._advice.other_node}{hint}",
             ) from None
         tries.silent.clear()
@@ -488,7 +490,7 @@ def read_all(response: HTTPResponse) -> NodeAnswer:
     """Read the body of a response. Raise `HTTPException` if it breaks off."""
     body = response.read(BODY_BYTES_MAX)
     if response.length:
-        raise HTTPException("the answer is too long or was cut off")
+        raise HTTPException("the response is too long or was truncated")
     answer = NodeAnswer(response.status, response.headers, body)
     response.close()
     return answer
@@ -546,12 +548,12 @@ def _field(answer: NodeAnswer, name: str) -> str:
 
 def _why(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return "it took too long"
+        return "timed out"
     if isinstance(error, socket.gaierror):
-        return "this name has no IP address"
+        return "the host name does not resolve"
     if isinstance(error, RemoteDisconnected | IncompleteRead | SSLError):
         return "the connection was closed"
     if isinstance(error, HTTPException) and type(error) is not HTTPException:
-        return "what listens there does not talk plain HTTP"
+        return "the server does not speak plain HTTP"
     text = getattr(error, "strerror", None) or str(error) or type(error).__name__
     return str(text)[:1].lower() + str(text)[1:]

@@ -20,9 +20,7 @@ DEFAULT_PORT = 8001
 def node_url(text: str) -> str:
     """Return the URL of a node that the user names as a URL, as HOST:PORT or as HOST."""
     if has_variable(text := unquote(text)):
-        raise Failure(
-            f"{text!r} has a variable that nothing has replaced. Write its value.", WRONG_USE
-        )
+        raise Failure(f"{text!r} has an unexpanded variable. Write its value.", WRONG_USE)
     has_scheme = "://" in text
     try:
         parts = urlsplit(text if has_scheme else f"http://{text}")
@@ -131,11 +129,11 @@ class NodeList:
         """
         return "" if url == self._start else self._remembered
 
-    def turn_to(self, url: str, why: str = "does not answer") -> None:
+    def turn_to(self, url: str, why: str = "is not responding") -> None:
         """Ask the node `url` from now on, and tell the user why."""
         before, self.current = self.current, url
         if url != before and not self.is_quiet:
-            click.echo(f"{short(before)} {why}. Asking {short(url)} instead.", err=True)
+            click.echo(f"{short(before)} {why}. Using {short(url)} instead.", err=True)
 
 
 def short(url: str) -> str:

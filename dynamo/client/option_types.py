@@ -57,7 +57,7 @@ def _read_count(text: str) -> int:
     with suppress(quantities.NoQuantity):
         if (count := quantities.read_whole(text)) >= 1:
             return count
-    raise ValueError("is no number of copies; write it like 3")
+    raise ValueError("is not a replica count; write it like 3")
 
 
 SIZE = Quantity("size", quantities.read_size)

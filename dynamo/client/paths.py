@@ -56,7 +56,7 @@ def read_file_path(text: str) -> StoredPath:
     place = read_path(text)
     if not place.key:
         raise Failure(
-            f"{text!r} names no file. Write BUCKET/KEY, such as photos/cat.jpg.", WRONG_USE
+            f"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", WRONG_USE
         )
     return place
 

@@ -78,8 +78,10 @@ class Session:
 def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb the options --node and --json, and the session as its first argument."""
 
-    @click.option("--json", "as_json", is_flag=True, help="Print the node's answer unchanged.")
-    @click.option("--node", metavar="URL", help="The node to ask, such as n1.example.com:8001.")
+    @click.option("--json", "as_json", is_flag=True, help="Print the node's raw JSON response.")
+    @click.option(
+        "--node", metavar="URL", help="The node to connect to, such as n1.example.com:8001."
+    )
     @click.pass_context
     @wraps(verb)
     def run(ctx: click.Context, /, node: str | None, as_json: bool, **options: Any) -> Any:
@@ -92,7 +94,7 @@ def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb the option --yes."""
-    return click.option("--yes", "-y", is_flag=True, help="Do not ask.")(verb)
+    return click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")(verb)
 
 
 def warn(warning: str) -> None:
@@ -121,5 +123,7 @@ def confirm(question: str, yes: bool, *, is_warning: bool = False) -> None:
             )
         return
     if not sys.stdin.isatty():
-        raise Failure(f"{question} Nobody can answer here. If you are sure, add --yes.", WRONG_USE)
+        raise Failure(
+            f"{question} Cannot prompt without a terminal. If you are sure, add --yes.", WRONG_USE
+        )
     click.confirm(question, abort=True, err=True)

@@ -81,7 +81,7 @@ def upload_stream(
 
     def blocks() -> Iterator[bytes]:
         if not unsent:
-            raise Failure("The connection broke, and the input cannot be read a second time.")
+            raise Failure("The connection was lost, and the input cannot be read a second time.")
         block, sent = unsent.pop(), 0
         while block:
             seen.update(block)
@@ -130,7 +130,7 @@ def relay(
             continue
         _compare(answer, file.etag.strip('"'))
         return answer
-    raise Failure("The file is replaced again and again while it is copied.")
+    raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
 def _put(
@@ -189,4 +189,6 @@ def _compare(answer: NodeAnswer, digest: str) -> None:
     """Compare the digest of what was sent with that of what was stored."""
     stored = answer.json()["etag"]
     if len(stored) == len(digest) and stored != digest:
-        raise Failure("Other bytes were stored than were sent. Copy the file again.")
+        raise Failure(
+            "The checksum of the stored file does not match the data sent. Copy the file again."
+        )

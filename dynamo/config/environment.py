@@ -175,7 +175,9 @@ def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
         if environ[variable] and (key := key_of(variable)):
             if key in given.values():
                 other = next(name for name in given if given[name] == key)
-                raise ConfigError(variable, f"sets the same as {other}; keep one of them", SOURCE)
+                raise ConfigError(
+                    variable, f"sets the same key as {other}; keep one of them", SOURCE
+                )
             given[variable] = key
     return given
 

@@ -186,11 +186,11 @@ def _require_safety(config: Config, news: SeedNews) -> None:
     if news.is_running if secrets else news.has_no_secret:
         return
     if secrets:
-        advice = "Let all nodes share one that `openssl rand -hex 32` makes"
+        advice = "Give all nodes the same secret, generated with `openssl rand -hex 32`"
         if other_seeds(config):
             advice += (
-                ". If the cluster has this secret already, start one of the nodes in cluster.seeds "
-                "first. None of them answers"
+                ". If the cluster has this secret already, start one of the nodes in "
+                "cluster.seeds first. None of them responds"
             )
         bits = max(map(entropy_bits, secrets))
         problem = f"can be guessed: it has at most {bits:.0f} of the necessary 128 bits of entropy"
@@ -202,10 +202,10 @@ def _require_safety(config: Config, news: SeedNews) -> None:
         )
         if not news.is_running:
             advice = (
-                "No node in cluster.seeds answers. For a new cluster, give all nodes the same "
-                "secret, which `openssl rand -hex 32` makes. For one that exists, `dynamo invite` "
-                "on one of its nodes prints it. If you trust all that reach this port and want no "
-                "secret, write `secret: [null]` under cluster"
+                "No node in cluster.seeds responds. For a new cluster, give all nodes the same "
+                "secret, which `openssl rand -hex 32` generates. For an existing cluster, "
+                "`dynamo invite` on one of its nodes prints it. If you trust everyone who can "
+                "reach this port and want no secret, write `secret: [null]` under cluster"
             )
     raise ConfigError("cluster.secret", f"{problem}. {advice}")
 
@@ -220,10 +220,10 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
         return
     raise ConfigError(
         "cluster.secret",
-        f"is missing, but this node has had one. Without it, everybody who reaches "
-        f"{config.listen.cluster} could read and change all files. Give it the secret that it had: "
-        "access keys and encrypted files need it. `dynamo invite` on another node prints it. Only "
-        f"if the cluster has given up its secret, delete {' and '.join(map(str, traces))}",
+        "is missing, but this node previously had one. Without it, everybody who reaches "
+        f"{config.listen.cluster} could read and change all files. Give it the secret that it "
+        "had: access keys and encrypted files need it. `dynamo invite` on another node prints "
+        f"it. Only if the cluster no longer uses a secret, delete {' and '.join(map(str, traces))}",
     )
 
 

@@ -47,7 +47,7 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
             for kind in kinds:
                 _try(listen[key], kind)
         except (socket.gaierror, UnicodeError):
-            problem = f"{address.host} has no IP address; correct the name or use a number"
+            problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refused = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
             raise locate(refused, source, environ) from None
         except OSError as error:
@@ -71,7 +71,9 @@ def check_twistd_paths(options: Mapping[str, Any]) -> None:
     """Raise `ConfigError` for a path among twistd's options that would end it with a traceback."""
     folder = options.get("rundir") or "."
     if not os.path.isdir(folder):
-        raise ConfigError("--rundir", f"{folder} is not a folder; give one that exists", "twistd")
+        raise ConfigError(
+            "--rundir", f"{folder} is not a directory; give one that exists", "twistd"
+        )
     is_daemon = not (options.get("nodaemon") or options.get("debug") or options.get("syslog"))
     log_file = options.get("logfile") or ("twistd.log" if is_daemon else "")
     pid_file = options.get("pidfile") and os.path.join(folder, options["pidfile"])
@@ -80,7 +82,9 @@ def check_twistd_paths(options: Mapping[str, Any]) -> None:
             continue
         place = path if os.path.exists(path) else os.path.dirname(os.path.abspath(path))
         if os.path.isdir(path) or not os.access(place, os.W_OK):
-            problem = f"{path} cannot be written; give a file in a folder that this user may change"
+            problem = (
+                f"{path} cannot be written; give a file in a directory that this user can write to"
+            )
             raise ConfigError(option, problem, "twistd")
 
 

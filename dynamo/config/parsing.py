@@ -241,7 +241,7 @@ def _unknown(key: str, prefix: str) -> ConfigError:
     elif close := difflib.get_close_matches(key.lower(), anywhere, 1, 0.8):
         advice = f"did you mean {anywhere[close[0]]}?"
     else:
-        advice = f"known here: {', '.join(here)}"
+        advice = f"valid keys: {', '.join(here)}"
     if not key.isprintable():
         return ConfigError(full.encode("unicode_escape").decode(), _INVISIBLE)
     return ConfigError(full, f"is not a key; {advice}")
@@ -295,6 +295,6 @@ def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> Conf
     """
     match = re.search(r"`\$\.((?:\w+\.)+)(\w+)", message)
     if match is None:
-        return ConfigError("", "has a value of the wrong kind; compare it with conf/node.yaml")
+        return ConfigError("", "has a value of the wrong type; compare it with conf/node.yaml")
     section, key = match[1].rstrip("."), match[2]
     return refused(f"{section}.{key}", sections[section].get(key))

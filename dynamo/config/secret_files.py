@@ -87,12 +87,12 @@ def read_secret(
         is_raw = keeps_mark or (b"\0" in data and _is_utf8(data))
         text = data.decode() if is_raw else decode_text(data)
     except ValueError:
-        raise ValueError("is not a text; give a file with the secret alone, in UTF-8") from None
+        raise ValueError("is not text; give a UTF-8 file that contains only the secret") from None
     lines = [line for each in text.splitlines() if (line := each.strip())]
     if not lines or (len(lines) > 1 and not is_list):
         raise ValueError(f"has {len(lines)} lines with a secret; give a file with one")
     if lines == [NO_SECRET]:
-        raise ValueError("says that there is no secret; leave the setting out instead")
+        raise ValueError("contains only null; omit the setting instead")
     if len(lines) == 1:
         return lines[0]
     return tuple(None if line == NO_SECRET else line for line in lines)

@@ -33,7 +33,7 @@ _OF_NAMES = (
     (r"[,;]$", "ends with a comma or a semicolon, which becomes part of it; leave it out"),
     (r"\S#\s", "has a comment, which becomes part of it; put a space before the #"),
 )
-_OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is taken as that word; for none, leave the key out"),)
+_OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is read as literal text; for no value, omit the key"),)
 _OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
 
 _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
@@ -87,7 +87,7 @@ def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
     """Return what is doubtful about a value in the file, or ""."""
     start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
     if key == "node.data_dir" and kind == "str" and not value.value:
-        return "is empty, which means the folder of this file; name a folder"
+        return "is empty, which means the directory of this file; name a directory"
     if kind == "null":
         rest = (start.buffer or "")[start.pointer : start.pointer + 80]
         is_lost = is_secret(key) and re.match(r" #[^\s#]|&", rest)
@@ -95,7 +95,7 @@ def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
     if value.style not in (None, '"'):
         return ""
     if value.style is None and end.line > start.line:
-        return f"goes on in line {end.line + 1}; write key: value there"
+        return f"continues on line {end.line + 1}; write key: value there"
     if kind == "int" and re.fullmatch(r"0+[1-7][0-7]+", value.value):
         return f"{value.value} is read as {int(value.value, 8)}; leave out the first 0"
     is_thousands = re.fullmatch(r"[1-9][0-9]{0,2}\.000", value.value) and key in RULES
@@ -116,7 +116,7 @@ def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
         rules += _OF_OPTIONAL
     told = "the value" if is_secret(key) else shown(text)
     if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
-        return f"{told} has a letter and its accent apart, unlike the same word when typed; type it"
+        return f"{told} has a combining accent (it is not in Unicode NFC form); type it again"
     if has_variable(text):
         return f"{told} {NOT_REPLACED}"
     return next((f"{told} {advice}" for rule, advice in rules if re.search(rule, text)), "")

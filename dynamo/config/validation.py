@@ -48,7 +48,7 @@ SECONDS_RANGE = (0.001, 1_000_000_000)
 _NAME_KEYS = ("name", "zone", "data_dir", "key_id")
 _FILE_KEYS = ("_file", "audit", ".ca", ".cert", ".key")
 
-NOT_REPLACED = "has a variable that nothing has replaced; write it like ${NAME} or ${NAME:-DEFAULT}"
+NOT_REPLACED = "has an unexpanded variable; write it like ${NAME} or ${NAME:-DEFAULT}"
 
 _RANGES = {
     "node.weight": (0.001, 1000),
@@ -106,8 +106,8 @@ _COUNT = "a whole number of 1 or more, or quorum"
 
 TOKEN_CHARS_MIN = 16
 _TOKEN = Rule(
-    f"a text of at least {TOKEN_CHARS_MIN} characters",
-    "a long random text, or null for none",
+    f"a string of at least {TOKEN_CHARS_MIN} characters",
+    "a long random string, or null for none",
     lambda value: value is None or len(value) >= TOKEN_CHARS_MIN,
 )
 _FILE = Rule("the path of a file", "e.g. /etc/dynamo/secret, or null for none")
@@ -118,7 +118,7 @@ RULES: dict[str, Rule] = {
         f"{_NAME} or '~'", "e.g. n1", lambda value: _is_name(value) and "~" not in value
     ),
     "node.data_dir": Rule(
-        "a folder path (~ is not expanded)",
+        "a directory path (~ is not expanded)",
         "e.g. ./data/n1",
         lambda value: str(value).isprintable() and not str(value).startswith("~"),
     ),
@@ -126,11 +126,11 @@ RULES: dict[str, Rule] = {
     "node.weight": Rule("a number above 0", "e.g. 1.0", _positive),
     "node.processes": Rule(
         f"a whole number from 1 to {PROCESSES_MAX}, or auto",
-        "e.g. 4, or auto for one on each core",
+        "e.g. 4, or auto for one per core",
         lambda value: 1 <= value <= PROCESSES_MAX,
     ),
     "node.disks": Rule(
-        f"a list of up to {PROCESSES_MAX - 1} different folders (~ is not expanded)",
+        f"a list of up to {PROCESSES_MAX - 1} different directories (~ is not expanded)",
         "e.g. [/mnt/disk1, /mnt/disk2]",
         lambda value: len(set(value)) == len(value) < PROCESSES_MAX,
     ),
@@ -154,17 +154,17 @@ RULES: dict[str, Rule] = {
     "tls.key": _PEM_FILE,
     "tls.required": Rule("true or false", "one of these words"),
     "bootstrap.key_id": Rule(ID_RULE, "e.g. app", is_key_id),
-    "bootstrap.key_secret": Rule(SECRET_RULE, "a long random text", is_key_secret),
+    "bootstrap.key_secret": Rule(SECRET_RULE, "a long random string", is_key_secret),
     "bootstrap.key_secret_file": _FILE,
     "bootstrap.buckets": Rule(
-        "a list of names of buckets, which have no slash",
+        "a list of bucket names without slashes",
         "e.g. [photos, logs]",
         lambda value: all(map(_is_bucket, value)),
     ),
     "cluster.name": Rule(_NAME, "e.g. demo", _is_name),
     "cluster.seeds": Rule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
     "cluster.secret": Rule(
-        "a text of at least one character, or a list of such texts",
+        "a non-empty string, or a list of such strings",
         'e.g. "a long random text", or null for none',
         lambda value: len(value) > 0 and (isinstance(value, str) or "" not in value),
     ),
@@ -182,7 +182,7 @@ RULES: dict[str, Rule] = {
     "replication.r": Rule(_COUNT, "e.g. quorum or 2", _count),
     "replication.w": Rule(_COUNT, "e.g. quorum or 2", _count),
     "replication.quorum": Rule("a kind of quorum", "sloppy or strict"),
-    "gossip.profile": Rule("a set of timings", "lan, wan or local"),
+    "gossip.profile": Rule("a timing profile", "lan, wan or local"),
     "gossip.probe_interval": Rule(_SECONDS, "e.g. 1.0", _positive),
     "gossip.probe_timeout": Rule(_SECONDS, "e.g. 0.5", _positive),
     "gossip.probe_deadline": Rule(_SECONDS, "e.g. 0.7", _positive),
@@ -322,10 +322,10 @@ def check_relations(config: Config) -> None:
         if (tls.cert is None) != (tls.key is None):
             raise ConfigError(section, "needs both cert and key, or neither")
     if member_tls.cert is not None and member_tls.ca is None:
-        raise ConfigError("cluster.tls.ca", "is missing; give the authority of the certificates")
+        raise ConfigError("cluster.tls.ca", "is missing; give the CA that signed the certificates")
     for key in ("secret", "admin_token", "metrics_token"):
         if None not in (getattr(config.cluster, key), getattr(config.cluster, f"{key}_file")):
-            raise ConfigError(f"cluster.{key}_file", f"is given beside cluster.{key}; keep one")
+            raise ConfigError(f"cluster.{key}_file", f"conflicts with cluster.{key}; keep one")
     _check_bootstrap(config.bootstrap)
     _check_addresses(config)
     _check_ranges(config)
@@ -336,7 +336,7 @@ def check_relations(config: Config) -> None:
 def _check_bootstrap(wanted: BootstrapConfig) -> None:
     """Raise `ConfigError` unless the key has an id and one secret, or neither."""
     if wanted.key_secret and wanted.key_secret_file:
-        problem = "is given beside bootstrap.key_secret; keep one"
+        problem = "conflicts with bootstrap.key_secret; keep one"
         raise ConfigError("bootstrap.key_secret_file", problem)
     if bool(wanted.key_id) != bool(wanted.key_secret or wanted.key_secret_file):
         missing = "bootstrap.key_secret" if wanted.key_id else "bootstrap.key_id"
@@ -417,7 +417,7 @@ def _check_gossip(gossip: GossipConfig) -> None:
         gossip.settings()
     except ValueError as error:
         rule = str(error).rpartition("that ")[2]
-        problem = f"the timings do not go together; choose them so that {rule}"
+        problem = f"the timings are inconsistent; choose them so that {rule}"
         raise ConfigError("gossip", problem) from None
 
 
@@ -440,6 +440,6 @@ def _check_addresses(config: Config) -> None:
         if address.is_wildcard:
             advice = f"an address that others reach, e.g. 192.0.2.10:{address.port}"
             if key == "cluster.seeds" or address != getattr(config.listen, key.partition(".")[2]):
-                raise ConfigError(key, f"{address} cannot be dialled; use {advice}")
+                raise ConfigError(key, f"{address} is a wildcard address; use {advice}")
             listen = key.replace("advertise", "listen")
             raise ConfigError(key, f"is needed, because {listen} is {address}; give {advice}")

@@ -56,7 +56,7 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
             continue
         field = key.removesuffix("_file")
         if field in found:
-            raise ConfigError(f"{section}.{field}_file", f"is given beside {field}; keep one")
+            raise ConfigError(f"{section}.{field}_file", f"conflicts with {field}; keep one")
         try:
             found[field] = _read_value(key, value, base)
         except OSError as error:
@@ -80,7 +80,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
             raise ValueError(f"{shown(value)} is not valid; use a number from {low} to {high}")
         return value
     if not isinstance(value, str) or not value or "\0" in value:
-        raise ValueError("is not a text; put it in quotes")
+        raise ValueError("is not a string; put it in quotes")
     if key == "url":
         if has_variable(value) and "://" not in value:
             raise ValueError(NOT_REPLACED)

@@ -94,7 +94,9 @@ def _check_folder(folder: Path) -> None:
         os.fsencode(folder)
         nearest = next(path for path in (folder, *folder.parents) if path.exists())
     except UnicodeEncodeError:
-        problem = f"{str(folder)!a} has letters that this locale lacks; set LC_ALL=C.UTF-8"
+        problem = (
+            f"{str(folder)!a} has characters that this locale cannot encode; set LC_ALL=C.UTF-8"
+        )
         raise ConfigError("node.data_dir", problem) from None
     except OSError as error:
         raise ConfigError(
@@ -102,7 +104,8 @@ def _check_folder(folder: Path) -> None:
         ) from None
     if not nearest.is_dir():
         raise ConfigError(
-            "node.data_dir", f"{nearest} is not a folder; give the path of a folder, new or not"
+            "node.data_dir",
+            (f"{nearest} is not a directory; give the path of a new or existing directory"),
         )
     if os.statvfs(nearest).f_flag & os.ST_RDONLY:
         raise ConfigError("node.data_dir", f"{nearest} is read-only; {remedy(errno.EROFS)}")

@@ -21,26 +21,26 @@ _SIGNS, _STAND_INS = "{}[],?", "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
 
 _SYNTAX_ADVICE = (
     (r"\t", "has a tab; use spaces"),
-    (r"[\u00a0\u2000-\u200b\u202f\u3000]", "has a special blank; type its spaces again"),
+    (r"[\u00a0\u2000-\u200b\u202f\u3000]", "has non-ASCII whitespace; type its spaces again"),
     (r"[“”„‘’]", 'has curly quotes; use straight ones: "'),
-    (r"^```", "is left from the page that the text was copied from; delete it"),
+    (r"^```", "is a Markdown code fence; delete it"),
     (r"^(---|\.\.\.)", "begins a second document; give each node a file of its own"),
     (r"\]:[0-9]", 'has an address that begins with [; put it in quotes, e.g. "[::1]:7001"'),
-    (r"^\s*(//|;|/\*)", "is no setting; a comment begins with #"),
+    (r"^\s*(//|;|/\*)", "is not a setting; a comment begins with #"),
     (r"^\s*[\w.]+\s*=", "has an equals sign; write key: value"),
     (r"^\s*-[^-\s]", "has no space after the hyphen; write - value"),
     (r"^\s*[\w.]+:\S", "has no space after the colon; write key: value"),
     (r"^\s*\w+(\s[^:]*|\s\S+:\S+)?$", "has no colon after the key; write key: value"),
-    (r'^[^"]*"[^"]*$|^[^\']*\'[^\']*$', "has a quote that does not end; add the second one"),
-    (r"\[[^\]]*$|\{[^}]*$", "has a bracket that may not end; close it"),
+    (r'^[^"]*"[^"]*$|^[^\']*\'[^\']*$', "has an unclosed quote; add the closing one"),
+    (r"\[[^\]]*$|\{[^}]*$", "may have an unclosed bracket; close it"),
     (r'"[^"]*\\', "has a backslash in double quotes; use single quotes"),
-    (r":\s+[!&*@%`|>]", "has a value that begins with a sign of YAML; put it in quotes"),
+    (r":\s+[!&*@%`|>]", "has a value that begins with a YAML special character; put it in quotes"),
     (r"\{.*: [^,{]*: ", "lacks a comma between two settings; add it"),
     (r"^[^{]*: .*:( |$)", "has a second colon; give each key a line, or put the value in quotes"),
 )
 """Patterns for a line that is no YAML, each with the mistake and its remedy."""
 
-_INDENTATION = "does not fit to the lines above; indent all keys of a section by the same spaces"
+_INDENTATION = "does not line up with the lines above; indent all keys of a section equally"
 
 
 class Written(NamedTuple):

@@ -34,7 +34,7 @@ class DemoResponse:
     def __str__(self) -> str:
         detail = str(self.field("detail"))  # The sentence in which a node explains an error.
         text = detail or " ".join(self.body[:300].decode("utf-8", "replace").split())
-        return f"{self.status} {text}" if self.status else f"no answer ({text})"
+        return f"{self.status} {text}" if self.status else f"no response ({text})"
 
     def field(self, name: str) -> Any:
         """Return a field of the JSON in the body, or "" if there is none."""

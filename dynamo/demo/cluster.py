@@ -109,7 +109,9 @@ class DemoCluster:
         self._require_process(node)
         path = self.find_picture(node)
         if path is None:
-            raise Refused("no_picture", f"{node.name} has no copy of {GALAXY}. Try another node.")
+            raise Refused(
+                "no_picture", f"{node.name} has no replica of {GALAXY}. Try another node."
+            )
         if node.frozen:
             raise Refused("frozen", f"{node.name} is frozen, so it would not notice.")
         node_files.flip_byte(path)

@@ -182,7 +182,7 @@ class Visitor(Protocol):
         """Send the request to a node that has not failed yet."""
         node = self._door.choose(self._tried)
         if node is None:
-            self._refuse("None of the demo's nodes can answer now. Start one: press s in the demo.")
+            self._refuse("None of the demo's nodes is available. Start one: press s in the demo.")
             return
         self._tried.append(node)
         host, port = node.address
@@ -223,8 +223,8 @@ class Visitor(Protocol):
             self._pass_on()
         else:
             self._refuse(
-                f"{self._tried[-1].name} failed before it answered. It may have done what was "
-                "asked or not. Look, and ask again if necessary."
+                f"{self._tried[-1].name} failed before it responded. The request may have been "
+                "carried out. Check, and retry if necessary."
             )
 
     def abandon_node(self) -> None:

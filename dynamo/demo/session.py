@@ -35,13 +35,13 @@ LOG_LINES = 5
 """Lines that the key l shows of each node's log."""
 
 HELP = """\
-  k  kills a node, as a power cut would. The others keep its writes for it.
+  k  kills a node, as a power cut would. The others store hints for it.
   f  freezes a node: its connections stay open and get no answer.
   b  changes a byte on a node's disk. The node notices it and repairs the file.
   a  adds a node, which takes over its share of the files.
-  s  starts killed nodes again, and lets frozen ones go on.
+  s  starts killed nodes again, and resumes frozen ones.
   l  shows the end of each node's log.
-  q  stops all nodes. Their files stay, and the next run goes on with them."""
+  q  stops all nodes. Their data is kept for the next run."""
 
 
 class DemoSession:
@@ -120,7 +120,7 @@ class DemoSession:
         """Stop this process, as Ctrl-Z asks. The nodes go on."""
         self._keyboard.close()
         self._screen.hide()
-        self._screen.plain("The nodes go on. To get back to the demo: fg")
+        self._screen.plain("The nodes keep running. To get back to the demo: fg")
         os.kill(os.getpid(), signal.SIGSTOP)
         # The process goes on here after `fg` or `bg`. The next refresh finds out which it was.
 
@@ -128,7 +128,7 @@ class DemoSession:
         """Ask a node what it says about nodes that are away, and whether files are affected."""
         running = self._cluster.running()
         if len(running) == len(self._cluster.nodes) or not running:
-            self._remarks, self._trouble = {}, "" if running else "No node runs."
+            self._remarks, self._trouble = {}, "" if running else "No node is running."
             return
         self._asking = True
         try:
@@ -173,7 +173,7 @@ class DemoSession:
         """Return the nodes that can be broken. Raise `Refused` if there is none."""
         running = self._cluster.running()
         if not running:
-            raise Refused("none_running", "No node runs. s starts them again.")
+            raise Refused("none_running", "No node is running. Press s to start them.")
         return running
 
     def _next_victim(self, key: str) -> NodeProcess:
@@ -187,8 +187,8 @@ class DemoSession:
             self._warned_of = key
             raise Refused(
                 "too_few_left",
-                f"Without {victim.name}, {_how_many(left)} left, and to store a file takes "
-                f"{needed}. s starts the others again. To see files fail, press {key} once more.",
+                f"Without {victim.name}, {_how_many(left)} left, and a write needs {needed}. s "
+                f"starts the others again. To see requests fail, press {key} once more.",
             )
         return victim
 
@@ -247,7 +247,7 @@ class DemoSession:
         self._failures += 1
         now = self._reactor.seconds()
         if now - self._failures_told >= FAILURES_SECONDS:
-            more = f" Others that failed since the last such line: {self._failures - 1}."
+            more = f" Further failures since the last report: {self._failures - 1}."
             self._screen.fault(why + (more if self._failures > 1 else ""))
             self._failures, self._failures_told = 0, now
 
@@ -259,8 +259,8 @@ def _what_happened(node: NodeProcess, happened: str) -> str:
     if happened == "frozen":
         return "is frozen. Its connections stay open and get no answer."
     if happened == "damaged":
-        return f"has another byte in {GALAXY} on its disk now"
-    return "was killed" if happened == KILLED else f"ended ({happened})"
+        return f"now has a corrupt byte in its replica of {GALAXY}"
+    return "was killed" if happened == KILLED else f"exited ({happened})"
 
 
 def _how_many(nodes: Sequence[NodeProcess]) -> str:

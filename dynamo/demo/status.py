@@ -63,7 +63,7 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
         if node.state == "running":
             remark = node.waits_for
         elif node.state == "starting" and now - node.since > SLOW_SECONDS:
-            remark = node.waits_for or "It does not answer yet."
+            remark = node.waits_for or "It is not responding yet."
         lines += _node_lines(node, remark, now, width)
     if status.trouble:
         lines.append(Text(status.trouble, "red"))
@@ -77,7 +77,7 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
 
 def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[Text]:
     where = f"{node.url}  " if width >= WIDE else ""
-    state = {"running": "runs", "starting": "starts"}.get(node.state, node.state)
+    state = str(node.state)
     if node.state == "killed" and node.ended != KILLED:
         state = "stopped"
     style = _STYLES[node.state]

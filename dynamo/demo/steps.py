@@ -105,7 +105,7 @@ class Demo:
         nodes, screen = self._cluster.nodes, self._screen
         if screen.is_live:
             screen.step(f"{len(nodes)} nodes are up.")
-            screen.plain("Press k, and one of them dies. No file will fail.")
+            screen.plain("Press k to kill one of them. No request will fail.")
         else:
             screen.step(f"{len(nodes)} nodes are up. To see and break them, open {url}")
             for node in nodes:
@@ -146,7 +146,7 @@ class Demo:
                 raise DemoFailed("The demo was stopped before it was complete.")
             for node in self._cluster.nodes:
                 if node.ended is not None:
-                    raise DemoFailed(f"{node.name} ended at the start ({node.ended}).", node)
+                    raise DemoFailed(f"{node.name} exited during startup ({node.ended}).", node)
             now = self._reactor.seconds()
             if now - begin > START_SECONDS:
                 raise DemoFailed(f"Waited {START_SECONDS:.0f} s: {objection}")
@@ -159,7 +159,7 @@ class Demo:
         """Return a sentence that says why the nodes are no cluster yet, or "" if they are one."""
         for node in self._cluster.nodes:
             if node.state != "running":
-                return node.waits_for or f"{node.name} starts."
+                return node.waits_for or f"{node.name} is starting."
         wanted = {node.name for node in self._cluster.nodes}
         for node in self._cluster.nodes:
             reply = await self._client.ask("GET", f"{node.url}/v1/cluster")
@@ -175,7 +175,9 @@ class Demo:
         await self._ask(first, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
         await self._ask(first, "PUT", path_of(KEY), CONTENT)
         if await self._ask(second, "GET", path_of(KEY)) != CONTENT:
-            raise DemoFailed(f"{second.name} returned other bytes than were stored.", second)
+            raise DemoFailed(
+                f"{second.name} returned data that differs from what was stored.", second
+            )
 
     async def _ask(
         self, node: NodeProcess, method: str, path: str, body: bytes | None = None
@@ -190,7 +192,7 @@ class Demo:
 
         await self._until(attempt)
         if not reply.ok:
-            raise DemoFailed(f"{node.name} refused {method} {path}: {reply}", node)
+            raise DemoFailed(f"{node.name} rejected {method} {path}: {reply}", node)
         return reply.body
 
     def _interrupted(self) -> Deferred[None]:
@@ -207,9 +209,7 @@ class Demo:
         await self._traffic.finish()
         await self._cluster.stop()
         folder = self._cluster.nodes[0].config.node.data_dir.parent
-        self._screen.step(
-            f"all nodes have stopped; the next run goes on with the files in {folder}"
-        )
+        self._screen.step(f"all nodes have stopped; the next run reuses the files in {folder}")
 
     async def _fail(self, error: DemoFailed) -> None:
         self._screen.fault(str(error))

@@ -106,13 +106,13 @@ class Traffic:
         for _ in range(2):
             left = [node for node in self._cluster.running() if node not in tried]
             if not left:
-                reasons.append("no other node runs" if tried else "no node runs")
+                reasons.append("no other node is running" if tried else "no node is running")
                 break
             node = self._rng.choice(left)
             tried.append(node)
             reply = await self._client.ask(method, node.url + path, body, PATIENCE_SECONDS)
             if reply.ok and expected in (None, reply.body):
                 return ""
-            why = "it returned other bytes than were written last" if reply.ok else reply
+            why = "it returned data that differs from the last write" if reply.ok else reply
             reasons.append(f"{node.name}: {why}")
         return f"{what} failed. {'; '.join(reason.rstrip('.') for reason in reasons)}."

@@ -46,11 +46,11 @@ class _Task(TaskStatus):
     """A background task of a node."""
 
     processes: dict[str, TaskStatus] | UnsetType = UNSET
-    """The part of each process, if the node has several."""
+    """The status in each process, if the node has several."""
 
 
 class _Background(msgspec.Struct):
-    """The background tasks, and the share of time that they get."""
+    """The background tasks and their time budget."""
 
     tasks: list[_Task]
     admission: ThrottleStatus
@@ -95,19 +95,19 @@ class BackgroundApi:
     @app.route("/v1/background/<task>/pause", methods=["POST"])
     @_ORDER
     async def pause_task(self, request: Request, task: str) -> Answer:
-        """Stop a task until it is resumed or the node restarts."""
+        """Pause a task until it is resumed or the node restarts."""
         return await self._order(request, "pause", task)
 
     @app.route("/v1/background/<task>/hurry", methods=["POST"])
     @_ORDER
     async def hurry_task(self, request: Request, task: str) -> Answer:
-        """Run a task without pauses until its work is done."""
+        """Run a task without throttling until its work is done."""
         return await self._order(request, "hurry", task)
 
     @app.route("/v1/background/<task>/resume", methods=["POST"])
     @_ORDER
     async def resume_task(self, request: Request, task: str) -> Answer:
-        """Let a paused or hurried task run normally again."""
+        """Return a paused or unthrottled task to normal scheduling."""
         return await self._order(request, "resume", task)
 
     async def _order(self, request: Request, order: str, encoded: str) -> Answer:
@@ -118,8 +118,8 @@ class BackgroundApi:
         answers, silent = await self.processes.order_all(order, name)
         if silent:
             raise NotReady(
-                f"Not all processes of this node have confirmed the order: {spoken_names(silent)} "
-                "did not answer. Send it again."
+                "Not all processes of this node have confirmed the request: "
+                f"{spoken_names(silent)} did not respond. Send it again."
             )
         tasks = {who: msgspec.json.decode(body, type=TaskStatus) for who, body in answers.items()}
         return json_answer(_task_json(tasks))

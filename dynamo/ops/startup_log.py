@@ -40,12 +40,12 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
             yield (
                 f"`cluster.secret` is not set, so any machine that reaches {listen.cluster} can "
                 "read and change all data. `dynamo expand` gives the cluster a secret. "
-                "docs/guides/security.md says how to do it without downtime."
+                "docs/guides/security.md explains how to do it without downtime."
             )
         elif any(is_weak(secret) for secret in secrets):
             yield (
-                "`cluster.secret` is so short that a stranger could guess it. Replace it by a long "
-                "random one. docs/guides/security.md says how to do it without downtime."
+                "`cluster.secret` is so short that an attacker could guess it. Replace it by a "
+                "long random one. docs/guides/security.md explains how to do it without downtime."
             )
     if config.is_exposed and not asks_for_keys:
         where = " and ".join(
@@ -59,7 +59,7 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
         )
     elif config.is_exposed and not config.tls.required:
         yield (
-            "`tls.required` is false, so whoever listens on the network can read the files and "
+            "`tls.required` is false, so an eavesdropper on the network can read the files and "
             "secrets of clients that use http://."
         )
     for path in files_open_to_others(config):

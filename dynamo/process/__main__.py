@@ -11,7 +11,9 @@ PR_SET_PDEATHSIG = 1
 # `kill -9` ends a whole host and leaves nothing that holds its ports and its data.
 ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
 if sys.argv[1:2] != [str(os.getppid())]:
-    sys.exit("This is a part of a node. Start the node with: twistd -n dynamo --conf FILE")
+    sys.exit(
+        "This is an internal worker process. Start the node with: twistd -n dynamo --conf FILE"
+    )
 # A terminal sends its signals to all processes of the host. The supervisor acts on them.
 for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)

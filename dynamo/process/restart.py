@@ -81,17 +81,17 @@ class Restarter:
                 log.error("{why} The next start checks the whole store.", why=why)
             elif count > RESTARTS_MAX:
                 log.critical(
-                    "{why} This node has started again {n} times in a row, which did not help, so "
-                    "it stops. Look for errors of the disk and the memory in the system's log.",
+                    "{why} This node has restarted {n} times in a row, which did not help, so it "
+                    "stops. Check the system log for disk and memory errors.",
                     why=why,
                     n=RESTARTS_MAX,
                 )
             else:
-                log.error("{why} This node starts again, and checks its whole store.", why=why)
+                log.error("{why} This node is restarting, and will check its whole store.", why=why)
                 if self._command:
                     self._replace(count)
         except OSError as error:
-            log.critical("This node cannot start again by itself: {why}", why=error)
+            log.critical("This node cannot restart itself: {why}", why=error)
         finally:
             os._exit(1)
 
@@ -102,18 +102,16 @@ class Restarter:
             if self.is_wanted:
                 self._replace(0)
         except OSError as error:
-            log.critical("This node cannot start again by itself: {why}", why=error)
+            log.critical("This node cannot restart itself: {why}", why=error)
         finally:
             os._exit(1 if self.is_wanted else 0)
 
     def _signalled(self, number: int) -> None:
         signal.alarm(HANDLER_S)
-        cause = "The store's file is damaged, most likely."
+        cause = "The store's file is probably corrupt."
         if number == signal.SIGBUS:
-            cause = "The disk cannot read a part of the store, most likely, or its file was cut."
-        self.restart(
-            f"The system has interrupted this node with {signal.Signals(number).name}. {cause}"
-        )
+            cause = "Part of the store is probably unreadable, or its file was truncated."
+        self.restart(f"This node received {signal.Signals(number).name}. {cause}")
 
     def _replace(self, count: int) -> None:
         os.chdir(self._folder)

@@ -47,7 +47,7 @@ class ServiceManager:
 
     def _report(self, before: str = "") -> None:
         why = self._why_not_ready()
-        status = "Serves clients." if why is None else " ".join(why.says.splitlines())
+        status = "Serving clients." if why is None else " ".join(why.says.splitlines())
         if status != self._told:
             self._told = status
             self._send(f"{before}STATUS={status}")
@@ -58,7 +58,7 @@ class ServiceManager:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if self._address:
-            self._send("STOPPING=1\nSTATUS=Finishes its requests.")
+            self._send("STOPPING=1\nSTATUS=Draining requests.")
 
     def _send(self, text: str) -> None:
         # A node also works if nobody listens.

@@ -58,10 +58,10 @@ def heed_signals(reactor: Any, reopen: Callable[[], None]) -> None:
             reactor.stop()
 
     def no_use() -> None:
-        log.info("Ignored SIGUSR1 or SIGUSR2, which have no use here.")
+        log.info("Ignored SIGUSR1 or SIGUSR2: the node does not use these signals.")
 
     def stops_already() -> None:
-        log.info("This node is stopping already. It first answers the requests that it has begun.")
+        log.info("This node is already stopping. It is finishing the requests in flight.")
 
     allow_more_stops(reactor, stops_already)
     signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(hang_up))

@@ -20,7 +20,7 @@ _MISTAKES = (
 def find_mistake(credential: str) -> str:
     """Return a sentence about a credential that was refused, or "". It does not repeat it."""
     if has_variable(credential):
-        return "It is a variable that nothing has replaced. Write its value."
+        return "It is an unexpanded variable. Write its value."
     return next((why for pattern, why in _MISTAKES if re.search(pattern, credential)), "")
 
 

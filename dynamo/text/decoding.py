@@ -28,14 +28,14 @@ _VARIABLE = re.compile(
 
 _JSON_MISTAKES = (
     (r"[“”„‘’«»]", "has curly quotes; use straight double quotes"),
-    (r"```", "has marks of the page that it was copied from; delete them"),
+    (r"```", "has Markdown code fences; delete them"),
     (r"'", "has single quotes; use double quotes"),
     (r"//|/\*|#", "has a comment; leave it out"),
     (r",\s*[]}]", "has a comma after the last entry; leave it out"),
-    (r"[\u00a0\u2000-\u200b\u202f\u3000\ufeff]", "has a special blank; type its spaces again"),
-    (r"\$\{?[A-Za-z_]", "has a variable that nothing has replaced; write its value"),
-    (r"(True|False|None)\b", "has a word of Python; write true, false or null"),
-    (r"\\", "has a backslash; leave it out, or in a text write two"),
+    (r"[\u00a0\u2000-\u200b\u202f\u3000\ufeff]", "has non-ASCII whitespace; type its spaces again"),
+    (r"\$\{?[A-Za-z_]", "has an unexpanded variable; write its value"),
+    (r"(True|False|None)\b", "has a Python literal; write true, false or null"),
+    (r"\\", "has a backslash; leave it out, or double it inside a string"),
     (r"\s*\Z", "ends too early; close all quotes and brackets"),
     (r"\w", "has a word without double quotes; in a shell, put single quotes around all of it"),
 )
@@ -90,7 +90,7 @@ def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = 
     except json.JSONDecodeError as error:
         raise BadText(error.lineno, _find_mistake(text, error)) from None
     except RecursionError:
-        raise ValueError("has too many brackets inside each other; leave some out") from None
+        raise ValueError("is nested too deeply; use fewer levels") from None
     except ValueError:
         raise ValueError("has a number that is too long; shorten it") from None
 
@@ -101,13 +101,13 @@ def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
     is_after_comma = before.endswith(",") and text.startswith(("]", "}"), error.pos)
     rest = text[len(before) - 1 if is_after_comma else error.pos :]
     if error.msg.startswith(("Unterminated", "Invalid control")):
-        return "has a quote that does not end; add the second one"
+        return "has an unclosed quote; add the closing one"
     if error.msg.startswith("Extra"):
-        return "goes on after its end; send one object"
+        return "has trailing data; send one object"
     if "delimiter" in error.msg and rest.startswith(('"', "{", "[")):
         return "lacks a comma or a colon; add it"
     around = f"{text[max(error.pos - 20, 0) : error.pos]}|{text[error.pos : error.pos + 20]}"
     if found := next((why for rule, why in _NUMBER_MISTAKES if re.search(rule, around)), ""):
         return found
     mistakes = (why for pattern, why in _JSON_MISTAKES if re.match(pattern, rest))
-    return next(mistakes, 'has a sign that does not belong there; write it like {"field": "text"}')
+    return next(mistakes, 'has an unexpected character; write it like {"field": "text"}')

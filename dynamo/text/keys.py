@@ -19,8 +19,8 @@ LINK_S_MAX = 7 * 24 * 3600
 """Maximum lifetime of a presigned URL, as on AWS."""
 
 ID_RULE = (
-    f"a text of 3 to {ID_BYTES_MAX} bytes, without a comma or blanks around it, that is no group "
-    "of S3's ACLs"
+    f"a string of 3 to {ID_BYTES_MAX} bytes, without commas or surrounding whitespace, other than "
+    "an S3 ACL group name"
 )
 SECRET_RULE = f"one line of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
 
@@ -60,7 +60,9 @@ def read_store_key(text: str) -> StoreKey:
         json.loads(text, object_pairs_hook=collect)
     key = StoreKey(*(found.get(name) or found.get(other, "") for name, other in _FIELDS))
     if not (key.id and key.secret):
-        raise ValueError("is no key; give JSON with AccessKeyId, SecretAccessKey and SessionToken")
+        raise ValueError(
+            "is not a key; give JSON with AccessKeyId, SecretAccessKey and SessionToken"
+        )
     return key
 
 
@@ -101,5 +103,7 @@ def split_key(text: str) -> tuple[str, str]:
     """
     key_id, _, secret = text.partition("." if "." in text else ":")
     if not (key_id and secret):
-        raise ValueError("is no key; write its id, a dot and its secret (%2E is a dot in the id)")
+        raise ValueError(
+            "is not a key; write its id, a dot and its secret (%2E is a dot in the id)"
+        )
     return re.sub("%2[Ee]", ".", key_id), secret

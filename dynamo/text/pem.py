@@ -18,8 +18,8 @@ _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE")
 _KEYS = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "DSA PRIVATE KEY")
 _LOCKED = "ENCRYPTED PRIVATE KEY"
 _OTHERS = {
-    "OPENSSH": "has a key for SSH",
-    "REQUEST": "has a request for a certificate, which an authority still has to sign",
+    "OPENSSH": "has an SSH key",
+    "REQUEST": "has a certificate signing request",
     "PRIVATE KEY": "has a private key",
     "PUBLIC KEY": "has a public key",
     "PKCS7": "has a PKCS #7 bundle, which `openssl pkcs7 -print_certs -in FILE` unpacks",
@@ -79,8 +79,8 @@ def read_private_key(data: bytes) -> str:
             return str(block)
         if block.label == _LOCKED:
             raise ValueError(
-                "is encrypted with a passphrase, for which a node cannot ask; give a copy without "
-                "one, which `openssl pkey -in FILE -out COPY` makes"
+                "is encrypted with a passphrase, which a node cannot prompt for; give a copy "
+                "without one, which `openssl pkey -in FILE -out COPY` creates"
             )
     raise _lacks("private key", "PRIVATE KEY", blocks)
 
@@ -89,8 +89,8 @@ def _lacks(thing: str, label: str, blocks: list[_Block]) -> ValueError:
     first = blocks[0].label if blocks else ""
     if first == "PKCS12":
         return ValueError(
-            "is a PKCS #12 archive; give the PEM file that "
-            "`openssl pkcs12 -nodes -in FILE -out COPY` makes of it"
+            "is a PKCS #12 archive; give the PEM file that `openssl pkcs12 -nodes -in FILE -out "
+            "COPY` creates from it"
         )
     other = next((f"{what}, but" for word, what in _OTHERS.items() if word in first), "has")
     return ValueError(f"{other} no {thing}; give a PEM file with the line -----BEGIN {label}-----")

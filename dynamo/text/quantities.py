@@ -58,18 +58,18 @@ class NoQuantity(ValueError):
 
 def read_number(text: str) -> float:
     """Return the number in a text such as "0.8", "0,8" or "1e3"."""
-    return float(_read_amount(text, {"": 1}, "is no number; write it like 3 or 0.8"))
+    return float(_read_amount(text, {"": 1}, "is not a number; write it like 3 or 0.8"))
 
 
 def read_share(text: str) -> float:
     """Return the part of a whole in a text such as "0.8" or "80 %"."""
     units = {"": Fraction(1), "%": Fraction(1, 100)}
-    return float(_read_amount(text, units, "is no share; write it like 0.8 or 80%"))
+    return float(_read_amount(text, units, "is not a fraction; write it like 0.8 or 80%"))
 
 
 def read_whole(text: str) -> int:
     """Return the whole number in a text such as "3", "3.0" or "10,000"."""
-    refusal = "is no whole number; write it like 3"
+    refusal = "is not a whole number; write it like 3"
     amount = _read_amount(text, {"": 1}, refusal, is_whole=True)
     if amount.denominator != 1:
         raise NoQuantity(refusal)
@@ -78,7 +78,7 @@ def read_whole(text: str) -> int:
 
 def read_size(text: str) -> int:
     """Return the bytes in a text such as "500MB", "1.5 tb" or "10GiB". A kB has 1000 bytes."""
-    refusal = "is no size; write it like 500MB or 1.5TiB"
+    refusal = "is not a size; write it like 500MB or 1.5TiB"
     return round(_read_amount(_unsigned(text), _BYTES, refusal, is_whole=True))
 
 
@@ -89,7 +89,7 @@ def read_rate(text: str) -> int:
     if size.endswith("b") and "/" in text and size != size.lower():
         raise ValueError(f"may mean bits or bytes; write {size}it/s or {size[:-1]}B/s")
     bits = re.search(r"(?i:bits?)$" if "ps" not in text[-2:] else r"b$", size)
-    refusal = "is no rate; write it like 10MB/s or 80Mbit/s"
+    refusal = "is not a rate; write it like 10MB/s or 80Mbit/s"
     amount = _read_amount(size[: bits.start()] if bits else size, _BYTES, refusal, is_whole=True)
     return round(amount / 8 if bits else amount)
 
@@ -100,7 +100,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     A number without a unit counts in `bare_unit_s`. Give that only if the name of the field says
     the unit. Somebody who keeps old versions for "30" does not mean seconds.
     """
-    text, refusal = _unsigned(text), "is no length of time; write it like 30s, 12h, 90d or 1h30m"
+    text, refusal = _unsigned(text), "is not a duration; write it like 30s, 12h, 90d or 1h30m"
     if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
         if bare_unit_s is None:
             raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
@@ -148,7 +148,7 @@ def read_days(text: str) -> int:
     refuse_ambiguous_minutes(text)
     days, rest = divmod(read_duration(text, DAY_S), DAY_S)
     if rest:
-        raise ValueError(f"is no whole number of days; write {days + 1:.0f}d")
+        raise ValueError(f"is not a whole number of days; write {days + 1:.0f}d")
     return int(days)
 
 
@@ -166,7 +166,7 @@ def _tidy(text: str) -> str:
         raise NoQuantity("is too long; write a number")
     text = unquote(" ".join(text.replace(MARK, "").split()))
     if has_variable(text):
-        raise ValueError("is a variable that nothing has replaced; write its value")
+        raise ValueError("is an unexpanded variable; write its value")
     return text
 
 
@@ -206,4 +206,4 @@ def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction
 
 
 def _two_meanings(text: str, small: str) -> ValueError:
-    return ValueError(f"has two meanings; write {re.sub('[.,]', '', text)} or {small}")
+    return ValueError(f"is ambiguous; write {re.sub('[.,]', '', text)} or {small}")

@@ -11,7 +11,7 @@ from dynamo.text.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
 YEARS_MAX = 1000
 _YEAR_10000_MS = 253_402_300_800_000
 
-_REFUSAL = "is no time; write it like 14:30, 'yesterday 18:00', '2026-12-24 18:00' or '2h ago'"
+_REFUSAL = "is not a time; write it like 14:30, 'yesterday 18:00', '2026-12-24 18:00' or '2h ago'"
 _MONTHS = "january february march april may june july august september october november december"
 
 _EPOCH = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)|([0-9]{13})")
@@ -64,7 +64,7 @@ def read_deadline(text: str, now: float, *, is_local: bool) -> int:
         except NoQuantity:
             if not isinstance(error, NoQuantity):
                 raise error from None
-            raise NoQuantity("is no time; write it like 90d or 2027-01-31T12:00:00Z") from None
+            raise NoQuantity("is not a time; write it like 90d or 2027-01-31T12:00:00Z") from None
         if not 0 <= ms < _YEAR_10000_MS:
             raise ValueError("is not in the years 1970 to 9999; give another time") from None
         return ms
@@ -105,10 +105,12 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     if not zone and not is_local:
         raise ValueError("has no time zone; write it like 2026-12-24T18:00:00Z")
     if seconds[0] > seconds[1]:
-        raise ValueError("was left out when the clocks were put forward; name another time")
+        raise ValueError("was skipped by a daylight saving time change; specify another time")
     if seconds[0] < seconds[1]:
         first, last = (datetime.fromtimestamp(each).astimezone().isoformat() for each in seconds)
-        raise ValueError(f"came twice when the clocks were put back; write {first} or {last}")
+        raise ValueError(
+            f"occurred twice because of a daylight saving time change; write {first} or {last}"
+        )
     ms = seconds[0] * 1000 + int(fraction[:3].ljust(3, "0"))
     return ms, ms + (999 if second and not fraction else 0)
 

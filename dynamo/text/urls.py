@@ -46,7 +46,7 @@ def parse_url(text: str) -> TargetUrl:
     except ValueError:
         raise ValueError("has no valid host and port; use e.g. http://192.0.2.7:8080/") from None
     if parts.scheme not in _PORTS or not re.fullmatch(r"[\w.:-]+", host) or port == 0:
-        raise ValueError("is not like http://HOST:PORT/PATH or https://HOST/PATH; write it so")
+        raise ValueError("is malformed; use http://HOST:PORT/PATH or https://HOST/PATH")
     if parts.username is not None:
-        raise ValueError("has a user's name; leave it out, and give the password in its own key")
+        raise ValueError("contains a user name; remove it, and set the credentials separately")
     return TargetUrl(parts.scheme, host, port or _PORTS[parts.scheme], path)

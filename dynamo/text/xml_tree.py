@@ -32,5 +32,5 @@ def read_tree(data: bytes) -> ElementTree.Element:
     try:
         parser.Parse(said, True)
     except expat.ExpatError as error:
-        raise ValueError(f"has a mistake ({error})") from None
+        raise ValueError(f"is malformed ({error})") from None
     return builder.close()

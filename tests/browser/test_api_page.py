@@ -31,4 +31,4 @@ def test_each_operation_can_be_found_and_opened(show: Open) -> None:
     page.wait("document.querySelectorAll('.route').length === 1")
     assert "/v1/keys/{key_id}" in page.text(".route")
     page.write(" and more")
-    page.wait_for_text("No route has these words.")
+    page.wait_for_text("No route matches.")

@@ -44,25 +44,25 @@ def tab_to(page: Page, label: str) -> None:
 def test_a_node_that_goes_away_and_comes_back_is_seen_everywhere(show: Open) -> None:
     cluster = MadeUpCluster(5)
     page = show(cluster)
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
     page.wait("document.querySelector('.place')")
     assert page.js("document.querySelectorAll('.place.gone').length") == 0
 
     cluster.kill("n3")
-    page.wait("document.querySelector('h1').innerText.startsWith('n3 is away.')")
-    assert page.js(f"{row('n3')}.innerText.includes('away for')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n3 is down.')")
+    assert page.js(f"{row('n3')}.innerText.includes('down for')")
     assert page.js(f"{row('n3')}.rowIndex") == 1
     assert page.js("document.querySelectorAll('.place.gone').length") == 1
     assert page.js("document.querySelectorAll('.line.keeps').length") == 3
-    assert "Orange: copies on n3." in page.text(".explain")
+    assert "Orange: replicas on n3." in page.text(".explain")
     page.wait("document.querySelector('.happened').innerText.includes('n3 is away')")
 
     cluster.start("n3")
     page.wait("document.querySelectorAll('.line.returns').length === 3")
-    assert "n3 is back. The others hand over the 453 writes that it missed." in page.text(
+    assert "n3 is back. The others are delivering the 453 writes that it missed." in page.text(
         ".explain"
     )
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
     page.wait("!document.querySelector('.line.returns')")
 
 
@@ -71,14 +71,14 @@ def test_a_joining_node_shows_what_it_has_and_what_is_on_its_way(show: Open) -> 
     page = show(cluster)
     page.wait("document.querySelector('.place')")
     cluster.join("n6")
-    page.wait("document.querySelector('h1').innerText.startsWith('n6 takes over its share: 58 %')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n6 is joining: 58 %')")
     page.wait("document.querySelector('.place.arrived') && document.querySelector('.place.coming')")
     assert "about 40 s left" in page.text("h1")
     # A note, such as a paused task, does not hide how far the change is.
     cluster.paused.add("scrub")
     cluster.publish("problems", cluster.problems())
     page.wait("document.querySelector('.headline summary')?.innerText === '1 more'")
-    assert page.text("h1").startswith("n6 takes over")
+    assert page.text("h1").startswith("n6 is joining")
 
 
 def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> None:
@@ -86,19 +86,19 @@ def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> Non
     page.wait("document.querySelector('.place')")
     page.point(".node[aria-label^=n2]")
     page.wait("document.querySelector('.place.mine')")
-    assert page.text(".ring-card .card-head .dim") == "places of n2"
+    assert page.text(".ring-card .card-head .dim") == "partitions of n2"
     x, y = page.point(".ring")
     height = page.js("document.querySelector('.ring').getBoundingClientRect().height")
     page.call("Input.dispatchMouseEvent", type="mouseMoved", x=x + 5, y=y - height / 2 + 18)
     page.wait("document.querySelector('.frame')")
-    assert page.text(".ring-card .card-head .dim").startswith("copies on n")
+    assert page.text(".ring-card .card-head .dim").startswith("replicas on n")
 
 
 def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open) -> None:
     cluster = cluster_without(5, "n3")
     page = show(cluster)
     page.wait("document.querySelector('.headline button')")
-    tab_to(page, "Gone for good?")
+    tab_to(page, "Remove or replace…")
     page.press("Enter")
     page.wait("document.querySelector('dialog[open]')?.innerText.includes('2 or more')")
     assert members(cluster)["n3"] == "active", "Nothing happens before somebody has seen the plan."
@@ -127,7 +127,7 @@ def test_nodes_that_cannot_be_removed_are_to_be_replaced(show: Open) -> None:
     for count, verb in ((4, "replace"), (5, "remove")):
         page = show(cluster_without(count, "n3", "n4"))
         page.wait("document.querySelector('.place') && document.querySelector('.problems')")
-        advice = f"Start n3 and n4, or {verb} what is gone for good."
+        advice = f"Start n3 and n4, or {verb} nodes that are permanently lost."
         page.wait(f"document.querySelector('.problems').textContent.includes({advice!r})")
 
 
@@ -151,13 +151,13 @@ def test_a_task_is_paused_and_resumed(show: Open) -> None:
     cluster = ServedCluster(3, secret="without a secret, that is the first problem")
     page = show(cluster, "node/n1")
     page.wait_for_text("seen by n1")
-    page.click("[aria-label='Pause: Look for damage on the disk']")
+    page.click("[aria-label='Pause: Scrub']")
     page.wait("document.querySelector('.work .warn')?.innerText === 'paused'")
     assert paused(cluster) == ["scrub"]
     page.js("location.hash = '#/'")
     page.wait("document.querySelector('.headline button')?.innerText === 'Resume it'")
     page.click(".headline button")
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
     assert paused(cluster) == []
 
 
@@ -178,7 +178,7 @@ def test_the_table_beside_the_ring_says_the_same(show: Open) -> None:
         "[...document.querySelectorAll('.ring-table tbody tr')].map(r => r.cells[2].innerText)"
     )
     assert sum(int(count) for count in first) == PARTITIONS
-    assert f"{partitions['whole']} have all copies" in page.text(".ring-table p").replace(",", "")
+    assert f"{partitions['whole']} have all replicas" in page.text(".ring-table p").replace(",", "")
 
 
 def test_the_demo_can_be_broken_and_mended(show: Open) -> None:
@@ -192,10 +192,10 @@ def test_the_demo_can_be_broken_and_mended(show: Open) -> None:
     page.press("Tab")
     assert page.js("document.activeElement.innerText") == "n2"
     page.press("Enter")
-    page.wait("document.querySelector('h1').innerText.startsWith('n2 is away.')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n2 is down.')")
     page.wait("document.querySelector('.demo-bar .main')?.innerText === 'Start n2 again'")
     page.click(".demo-bar .main")
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
 
 
 def test_no_bar_to_break_a_real_cluster(show: Open) -> None:

@@ -29,7 +29,7 @@ def test_a_code_is_set_and_its_fragments_are_shown(
         return run_command(*args, url=cluster.url).output
 
     page = show(cluster, "settings/photos", width=400)
-    page.wait_for_text("With a code, large files can take half the room.")
+    page.wait_for_text("Erasure coding can halve the disk usage of large files.")
     page.js("document.querySelector('[aria-label^=Erasure] button').focus()")
     page.press("Enter")
     page.wait_for_text("So 2+2 is in use for now.")
@@ -57,6 +57,6 @@ def test_a_code_is_set_and_its_fragments_are_shown(
         cluster.run(20)
     page.go(f"{cluster.url}#/where/photos/{KEY}")
     page.wait_for_text("It can lose 1 node now.")
-    assert "n4 is away with" in page.text("[aria-label=Fragments]")
+    assert "n4 is down and holds" in page.text("[aria-label=Fragments]")
     assert page.js("document.querySelectorAll('.file-ring .number').length") == 4
     assert page.js("document.documentElement.scrollWidth") <= 400

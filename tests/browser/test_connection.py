@@ -30,7 +30,7 @@ def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open) -> Non
     with cluster:
         cluster.kill("n1")
     page.wait("document.querySelector('[role=alert]')")
-    assert page.text("[role=alert]").startswith("n1 does not answer.")
+    assert page.text("[role=alert]").startswith("n1 is not responding.")
     assert page.js("document.querySelector('[role=alert] a').href") == "http://10.0.0.3:8001/#/"
     with cluster:
         cluster.start("n1")
@@ -42,9 +42,9 @@ def test_without_a_stream_the_page_asks_again_and_again(show: Open, serve: Serve
     server = serve(cluster)
     server.streams = False
     page = show(server)
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
     cluster.kill("n3")
-    page.wait("document.querySelector('h1').innerText.startsWith('n3 is away.')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n3 is down.')")
 
 
 def test_a_stream_that_is_open_and_dead_is_opened_anew(show: Open, serve: Serve) -> None:
@@ -55,10 +55,10 @@ def test_a_stream_that_is_open_and_dead_is_opened_anew(show: Open, serve: Serve)
     page.wait("document.querySelector('.nodes td')")
     page.js("(wait => { window.setTimeout = (f, ms) => wait(f, ms / 100); })(setTimeout)")
     cluster.kill("n2")  # The page hears this, and from now on its waits are short.
-    page.wait("document.querySelector('h1').innerText.startsWith('n2 is away.')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n2 is down.')")
     server.stuck = server.opened
     cluster.start("n2")
-    page.wait("document.querySelector('h1').innerText === 'All is well.'")
+    page.wait("document.querySelector('h1').innerText === 'Healthy'")
 
 
 def test_a_page_that_was_hidden_shows_what_is_true_now(show: Open) -> None:
@@ -94,7 +94,7 @@ def test_a_node_that_is_busy_at_first_is_asked_again_who_may_see_what(
     server = serve(cluster)
     server.busy = True
     page = show(server)
-    assert page.text("[role=alert]") == "This node is overloaded. The page asks again."
+    assert page.text("[role=alert]") == "This node is overloaded. Retrying…"
     server.busy = False
     page.wait("document.querySelector('.login')")
 
@@ -114,7 +114,7 @@ def test_a_thousand_members_are_shown_in_pages(show: Open, serve: Serve) -> None
         cluster.kill(name)
     page = show(cluster)
     page.wait("document.querySelector('.nodes td') && document.querySelector('.place')")
-    assert page.text("h1") == "3 of 1,000 nodes are away. All files can be read and written."
+    assert page.text("h1") == "3 of 1,000 nodes are down. All files can be read and written."
     names = page.js("[...document.querySelectorAll('.nodes tbody th')].map(h => h.innerText)")
     assert names[:4] == ["n214", "n619", "n641", "n1"]
     assert page.js("document.querySelectorAll('.ring .tick-name').length") == 3
@@ -174,7 +174,7 @@ def test_a_page_that_does_not_arrive_says_so(show: Open) -> None:
     page.wait_for_text("seen by n1")  # The links move when the names have arrived.
     page.call("Network.setBlockedURLs", urls=["*/files_page.js"])
     page.click("nav a[href='#/files']")
-    page.wait_for_text("The node did not send this page.")
+    page.wait_for_text("This page failed to load.")
     page.call("Network.setBlockedURLs", urls=[])
-    page.click_button("Load it again")
+    page.click_button("Reload")
     page.wait_for_text("photos")

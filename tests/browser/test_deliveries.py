@@ -13,14 +13,14 @@ def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> No
     cluster, name = MadeUpCluster(3), HOSTILE + "W" * 100
     cluster.send_elsewhere(name)
     page = show(cluster, width=400)
-    page.wait_for_text("Sent elsewhere")
+    page.wait_for_text("Deliveries")
     assert page.text("h1").startswith(f"The webhook {name} is unreachable")
     text = " ".join(page.text(".deliveries").split())
-    assert text.startswith(f"photos tells its changes to the webhook {name}")
+    assert text.startswith(f"photos sends its events to the webhook {name}")
     for words in (
         "3 min behind: more than 1,000 changes to send. Nothing was sent yet.",
-        "It has failed for 3 min, and is tried again. Nothing listens at thumbs.example:9000.",
-        f"It refuses 1 file: {name}. It answered with status 400.",
+        "It has failed for 3 min, and is being retried. Nothing listens at thumbs.example:9000.",
+        f"The target rejects 1 file: {name}. It answered with status 400.",
         "backups is mirrored to site-b https://b.example:9001 Up to date. 8,204 changes sent",
         "No node that is up knows this target.",
     ):
@@ -37,10 +37,10 @@ def test_a_mirror_that_has_stopped_shows_both_ways_out(show: Open) -> None:
     held = {"held": 7, "held_keys": (HOSTILE,), "is_stopped": True, "mirror": "it's"}
     cluster.deliveries = [replace(cluster.deliveries[0], state="failing", **held)]
     page = show(cluster, width=400)
-    page.wait_for_text("Sent elsewhere")
+    page.wait_for_text("Deliveries")
     assert page.text("h1").startswith("The mirror of backups to site-b has stopped")
     text = " ".join(page.text(".deliveries").split())
-    assert f"The other side is ahead in 7 files: {HOSTILE} and others." in text
+    assert f"The target is ahead in 7 files: {HOSTILE} and others." in text
     for way in ("fetch", "overwrite"):
         assert f"""dynamo mirror resume backups 'it'"'"'s' --{way}""" in text
     assert (page.js(CONTRAST), no_markup(page)) == ([], True)

@@ -119,7 +119,7 @@ def test_the_preview_of_a_pdf_file_is_never_a_web_page(page: Page) -> None:
         pytest.skip("This browser has no viewer for PDF files.")
     use(page, "The report")
     use(page, "Show the PDF")
-    page.wait_for_text("This is no PDF file.")
+    page.wait_for_text("This is not a PDF file.")
     page.js(ANSWER_WITH)
     use(page, "Show the PDF")
     page.wait("document.querySelector('iframe').contentDocument.contentType === 'application/pdf'")

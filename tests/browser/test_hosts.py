@@ -13,12 +13,12 @@ def test_a_host_is_one_node_and_its_page_has_its_processes(show: Open) -> None:
     cluster = MadeUpCluster(["n1", HOSTILE, "n3"])
     cluster.split(HOSTILE, 4, away=1)
     page = show(cluster, width=400)
-    page.wait_for_text("1 of 4 processes away")
+    page.wait_for_text("1 of 4 processes down")
     assert page.js("document.querySelectorAll('.nodes tbody tr, .ring .node').length") == 3 + 3
     page.js("document.querySelector('.nodes tbody a').click()")
-    page.wait_for_text("each has a part of the copies")
+    page.wait_for_text("each holds some of the replicas")
     lines = page.text("[aria-labelledby=processes-title] tbody").splitlines()
-    assert [line.split()[:2] for line in lines][2:] == [["3", "up"], ["4", "away"]]
+    assert [line.split()[:2] for line in lines][2:] == [["3", "up"], ["4", "down"]]
     assert (page.js(CONTRAST), no_markup(page)) == ([], True)
     assert page.js("document.documentElement.scrollWidth") == 400
 
@@ -32,7 +32,7 @@ def test_the_page_of_a_node_has_its_disks_on_a_narrow_screen_too(show: Open) -> 
         {"name": "n1/2", "folder": f"/mnt/{HOSTILE}", **away},
     ]
     page = show(cluster, width=400)
-    page.wait_for_text("1 of 2 disks away")
+    page.wait_for_text("1 of 2 disks down")
     page.js("document.querySelector('.nodes tbody a').click()")
     page.wait_for_text("is not mounted")
     assert page.js("document.querySelectorAll('.disks tbody tr').length") == 2

@@ -10,15 +10,15 @@ from tests.support.made_up_cluster import MadeUpCluster
 from tests.support.served_cluster import ServedCluster
 
 PAGES = {
-    "": "n3 is away. Nothing is refused, nothing is lost.",
+    "": "n3 is down. All data is still available.",
     "node/n1": "Background work",
-    "node/n3": "Gone for good?",
+    "node/n3": "Remove or replace…",
     "activity": "n3 is down: it does not respond.",
     "where/photos/harbour.jpg": "3.4 MB",
     "files/photos/": "harbour.jpg",
-    "keys/DK1": "reads photos, writes photos/2026/, makes buckets",
+    "keys/DK1": "reads photos, writes photos/2026/, creates buckets",
     "api/put_bucket": "Conflict resolution: keep concurrent writes as",
-    "login": "An access key opens files",
+    "login": "Enter an access key to work with files",
 }
 VISITORS = {"keys/DK1": "admin", "api/put_bucket": "nobody", "login": "nobody"}
 """The visitors of pages that are not for everybody."""
@@ -182,7 +182,7 @@ def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: 
     page.wait("!document.querySelector('dialog[open]')")
     page.js("window.waiting.forEach(fail => fail(new TypeError())), true")
     page.wait("document.querySelector('dialog[open] [role=alert]')")
-    assert page.text("dialog [role=alert]") == "The node does not answer."
+    assert page.text("dialog [role=alert]") == "The node is not responding."
 
 
 def test_of_names_that_somebody_looked_for_only_those_are_deleted(show: Open) -> None:
@@ -196,7 +196,7 @@ def test_of_names_that_somebody_looked_for_only_those_are_deleted(show: Open) ->
     page.write("draft")
     page.wait("document.querySelectorAll('.list tbody tr').length === 200")
     page.js("document.querySelector('thead input').click()")
-    page.click_button("Delete everything that begins like this", ".tools")
+    page.click_button("Delete everything with this prefix", ".tools")
     page.js("document.querySelector('dialog [name=sure]').click()")
     page.click_button("Delete everything", "dialog")
     page.wait_for_text("Deleted 250 files", 60)

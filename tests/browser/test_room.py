@@ -65,13 +65,13 @@ def test_the_first_page_tells_the_room(show: Open, room: dict[str, Any], width: 
     page.wait_for_text("1.2 TB used")
     text = " ".join(page.text(".room").split())
     for words in (
-        "2.1 TB more fit",
+        "2.1 TB available",
         "photos 610 GB",
         f"{HOSTILE} 120 GB",
         "3 others 30 GB",
         "Files grew by 126 GB in 7 days.",
         "444 GB, 42 days ago",
-        "At this pace n2 is full in 4 months.",
+        "At this rate n2 will be full in 4 months.",
     ):
         assert words in text
     assert page.js("document.querySelector('.room img')") is None
@@ -82,12 +82,14 @@ def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, An
     room.update(used=0, buckets=[], growth=None, full_in_seconds=None, not_counted=["n3"])
     page = show(MadeUpCluster(3))
     page.wait_for_text("No files yet.")
-    assert "The growth is known after the first hour." in page.text(".room")
-    assert "That is without n3" in page.text(".room")
+    assert "The growth rate is available after the first hour." in page.text(".room")
+    assert "This excludes n3" in page.text(".room")
 
 
 def test_the_room_tells_what_codes_save(show: Open, room: dict[str, Any]) -> None:
     room["fits_coded"] = {"4+2": 4200 * GB}
     page = show(MadeUpCluster(6), width=400)
-    page.wait_for_text("4.2 TB coded as 4+2")
-    assert page.text(".room-codes").startswith("600 GB are coded, which saves 900 GB on the disks.")
+    page.wait_for_text("4.2 TB with 4+2 erasure coding")
+    assert page.text(".room-codes").startswith(
+        "600 GB are erasure-coded, which saves 900 GB on the disks."
+    )

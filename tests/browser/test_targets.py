@@ -36,7 +36,7 @@ def test_a_webhook_is_added_and_ended_and_a_mirror_is_tried_first(show: Open) ->
     page = show(cluster, "settings/photos", width=400)
     press(page, "Webhooks: ")
     fill(page, URL, "", name)
-    page.wait_for_text("tells its changes to the webhook")
+    page.wait_for_text("sends its events to the webhook")
     assert (name in page.text("[aria-label=Webhooks]"), "hidden" in page.text()) == (True, False)
 
     press(page, "Mirrors: ")
@@ -49,4 +49,4 @@ def test_a_webhook_is_added_and_ended_and_a_mirror_is_tried_first(show: Open) ->
     press(page, "Remove the webhook")
     page.press("Tab")
     page.press("Enter")
-    page.wait_for_text("No program hears of its changes")
+    page.wait_for_text("No webhooks")

@@ -77,10 +77,10 @@ def test_buckets_show_their_size_if_the_node_knows_it(store: ScriptedNode) -> No
     new = {**old, "name": "new", "objects": 25, "bytes": 3_400_000, "exact": False}
     store.prepare("GET /v1/buckets", Reply(200, {"buckets": [old, new]}))
     assert run_command("bucket", "ls", url=store.url).stdout == (
-        "BUCKET  FILES     SIZE  COPIES   CONFLICTS  MADE\n"
-        "old/        –        –  default  latest     today 07:00\n"
-        "new/      ~25  ~3.4 MB  default  latest     today 07:00\n"
-        "~ about, because a node is away or still counts, or the bucket has many versions\n"
+        "BUCKET  FILES     SIZE  REPLICAS  CONFLICTS  CREATED\n"
+        "old/        –        –  default   latest     today 07:00\n"
+        "new/      ~25  ~3.4 MB  default   latest     today 07:00\n"
+        "~ approximate: a node is down or still counting, or the bucket has many versions\n"
     )
 
 
@@ -155,23 +155,25 @@ def test_rm_deletes_nothing_if_a_name_is_wrong(
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        (["--join", "n4", "--zone", "z4"], "n4 takes 5.4 GB from 2 nodes in about 3 min."),
+        (["--join", "n4", "--zone", "z4"], "n4 receives 5.4 GB from 2 nodes in about 3 min."),
         (["--leave", "n3"], "n4 takes over 5.4 GB in about 3 min."),
-        (["--weight", "n3:2"], "5.4 GB move in about 3 min."),
+        (["--weight", "n3:2"], "5.4 GB will move in about 3 min."),
     ],
 )
 def test_a_plan_is_one_line(store: ScriptedNode, args: list[str], text: str) -> None:
     store.prepare("GET /v1/ring/plan", Reply(200, PLAN))
     result = run_command("ring", "plan", *args, url=store.url)
-    assert result.stdout == f"{text} Never fewer than 3 copies. Clients notice nothing.\n"
+    assert result.stdout == (
+        f"{text} Files never have fewer than 3 replicas. Clients are not affected.\n"
+    )
 
 
 def test_a_plan_names_the_node_with_the_only_complete_copies(store: ScriptedNode) -> None:
     store.prepare("GET /v1/ring/plan", Reply(200, {**PLAN, "lowest_copies": 0}))
     result = run_command("ring", "plan", "--remove", "n3", url=store.url)
     assert result.stdout.endswith(
-        " Some files have no complete copy on the nodes that are up now. What only n3 has will be "
-        "lost.\n"
+        " Some files have no complete replica on the nodes that are up now. Data stored only on "
+        "n3 will be lost.\n"
     )
 
 
@@ -186,7 +188,7 @@ def test_leave_asks_the_node_itself_and_follows_the_change(store: ScriptedNode) 
     time = FakeTime()
     result = run_command("ring", "leave", "n3", "--yes", url=store.url, time=time)
     assert (result.exit_code, len(time.slept)) == (0, 2)
-    assert result.stderr.endswith("n3 is out of the ring.\n")
+    assert result.stderr.endswith("n3 has left the ring.\n")
     assert sent(store, "POST") == [{"force": False}]
 
 
@@ -223,7 +225,7 @@ def test_replace_prints_the_configuration_of_the_new_node(store: ScriptedNode) -
 
 def test_cancel_lets_a_node_stay(store: ScriptedNode) -> None:
     store.prepare("POST /v1/cluster/leave", Reply(202, {}))
-    assert run_command("ring", "cancel", "n1", url=store.url).stderr == "n1 stays.\n"
+    assert run_command("ring", "cancel", "n1", url=store.url).stderr == "n1 stays in the ring.\n"
     assert sent(store, "POST") == [{"cancel": True}]
 
 

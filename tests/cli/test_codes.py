@@ -39,7 +39,7 @@ def test_a_refused_code_names_the_option_and_what_was_done(store: ScriptedNode) 
     store.prepare("PUT /v1/buckets/new/code", problem(409, "less", "So ask again with force."))
     result = run_command("bucket", "make", "new", "--code", "2+1", url=store.url)
     assert result.exit_code == 1
-    assert "is there. It has no code" in result.stderr
+    assert "created. Erasure coding is not enabled" in result.stderr
     assert "So add --force." in result.stderr
 
 
@@ -65,5 +65,5 @@ def test_no_node_leaves_if_its_fragments_would_not_fit(store: ScriptedNode) -> N
     result = run_command("ring", "leave", "n1", "--yes", url=store.url)
     assert "n2 would need more." in result.stderr
     assert "--force" in result.stderr
-    assert "Clients notice nothing" not in result.stderr
+    assert "Clients are not affected" not in result.stderr
     assert not store.requests("POST")

@@ -101,14 +101,14 @@ def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        (["cat", "dog"], "Both places are on this machine"),
+        (["cat", "dog"], "Both paths are local"),
         (["dir", "photos/"], "dir is a folder. Add -r"),
         (["photos/dir/", "."], "photos/dir/ is a folder. Add -r"),
         (["photos/dir", "."], "photos/dir is a folder. Add -r"),
         (["cat", "dir", "photos/x"], "Add -r"),
         (["cat", "cat", "photos/x"], "write photos/x/ with a slash"),
         (["-r", "photos/dir", "photos/dir/copy"], "the copy would never end"),
-        (["/cat", "/photos"], "Both places"),
+        (["/cat", "/photos"], "Both paths"),
     ],
 )
 def test_cp_refuses_ambiguous_arguments_and_uploads_nothing(
@@ -215,7 +215,7 @@ def test_a_file_that_is_replaced_meanwhile_is_read_anew(store: ScriptedNode) -> 
     store.prepare(CAT, file_reply(old, breaks_after=300_000), file_reply(new))
     result = run_command("cp", "photos/cat.jpg", "-", url=store.url)
     assert result.exit_code == 1
-    assert "was replaced while it was copied" in result.stderr
+    assert "was overwritten during the copy" in result.stderr
 
 
 def test_wrong_bytes_are_not_accepted(store: ScriptedNode) -> None:
@@ -247,7 +247,7 @@ def test_other_files_are_copied_if_some_fail(store: ScriptedNode) -> None:
     store.fill({"empty/": b""})
     result = run_command("cp", "-r", "photos/", "./new", url=store.url)
     assert result.exit_code == 1
-    assert "photos/../x: This name cannot be used on a disk." in result.stderr
+    assert "photos/../x: This name is not a valid local path." in result.stderr
     assert "3 files could not be copied. Copied: 2 files, 2 B." in result.stderr
     assert sorted(os.listdir()) == ["new"]
     assert sorted(os.listdir("new")) == ["\x1b[2Jz", "a"]
@@ -261,9 +261,9 @@ def test_special_files_are_named_and_left_out(store: ScriptedNode) -> None:
     os.symlink("nix", "dir/lost")
     result = run_command("cp", "-r", "dir", "photos/", url=store.url)
     assert result.exit_code == 1
-    assert "dir/pipe: This is not a file." in result.stderr
-    assert "dir/lost: This link leads nowhere." in result.stderr
-    assert "dir/up: Links to folders are not followed." in result.stderr
+    assert "dir/pipe: This is not a regular file." in result.stderr
+    assert "dir/lost: This symbolic link is broken." in result.stderr
+    assert "dir/up: Symbolic links to directories are not followed." in result.stderr
     assert store.files() == {"dir/a": b"1", "dir/link": b"1"}
 
 
@@ -278,8 +278,8 @@ def test_it_stops_after_many_failures(store: ScriptedNode) -> None:
     store.fill({f"../{number}": b"" for number in range(FAILURES_MAX + 50)})
     result = run_command("cp", "-r", "photos/", "./new", url=store.url)
     assert result.exit_code == 1
-    assert "The rest was not tried" in result.stderr
-    assert result.stderr.count("cannot be used on a disk") < FAILURES_MAX + 5
+    assert "The remaining files were skipped" in result.stderr
+    assert result.stderr.count("is not a valid local path") < FAILURES_MAX + 5
 
 
 def test_a_local_path_that_looks_like_a_stored_one_is_explained(store: ScriptedNode) -> None:

@@ -17,23 +17,23 @@ def rows(store: ScriptedNode, *options: str) -> list[str]:
 
 def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
-    head = "NODE ZONE STATE DISK COPIES HINTS VERSION PROCESSES"
-    host = "n2 z1 1 of 2 processes away – 30 – – 2"
-    assert rows(store) == [head, host, "n1 is well (--all lists all nodes)"]
-    assert rows(store, "--processes")[2:] == [host, "n2 well – 10 – –", "n2/2 away – 20 – –"]
+    head = "NODE ZONE STATE DISK REPLICAS HINTS VERSION PROCESSES"
+    host = "n2 z1 1 of 2 processes down – 30 – – 2"
+    assert rows(store) == [head, host, "n1 is healthy (--all lists all nodes)"]
+    assert rows(store, "--processes")[2:] == [host, "n2 healthy – 10 – –", "n2/2 down – 20 – –"]
 
 
 def test_wait_waits_for_every_process(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
     result = run_command("wait", "--timeout", "3", url=store.url)
     assert result.exit_code == 1
-    assert "The process n2/2 is away." in result.stderr
+    assert "The process n2/2 is down." in result.stderr
 
 
 def test_wait_waits_for_a_process_whose_join_has_not_begun(store: ScriptedNode) -> None:
     add_host(store, role="joining")
     result = run_command("wait", "--timeout", "3", url=store.url)
-    assert (result.exit_code, "n2/2 joins." in result.stderr) == (1, True)
+    assert (result.exit_code, "n2/2 is joining." in result.stderr) == (1, True)
 
 
 def test_a_process_cannot_be_taken_out_alone(store: ScriptedNode) -> None:
@@ -53,4 +53,4 @@ def test_a_replacement_gets_as_many_processes(store: ScriptedNode) -> None:
 
 def test_a_change_of_the_number_of_processes_is_told(store: ScriptedNode) -> None:
     store.cluster["change"] = {"joining": [], "leaving": [], "regrouping": ["n1"]}
-    assert rows(store)[-1] == "n1 gets another number of processes."
+    assert rows(store)[-1] == "n1 is changing the number of processes."

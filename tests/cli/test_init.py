@@ -138,16 +138,16 @@ def test_a_variable_stays_in_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_configuration_is_never_replaced() -> None:
     assert init() == ""
-    assert "node.yaml exists already. This command starts its node:" in init("--name", "other")
+    assert "node.yaml already exists. This command starts its node:" in init("--name", "other")
 
 
 @pytest.mark.parametrize(
     ("args", "why"),
     [
-        (("--set", "zone=z"), "is no setting. Write it like node.zone=rack2"),
+        (("--set", "zone=z"), "is not a setting. Write it like node.zone=rack2"),
         (("--set", "node.zone="), "node.zone"),
         (("--set", "node.name.first=a"), "name has no keys"),
-        (("--set", "node.data_dir=/dev/null/data"), "is not a folder"),
+        (("--set", "node.data_dir=/dev/null/data"), "is not a directory"),
         (("--set", "node.colour=red"), "node.colour: is not a key"),
     ],
 )
@@ -219,7 +219,7 @@ def test_expand_keeps_names_ports_a_secret_and_the_former_file(secret: str) -> N
     Path("node.yaml").write_text(OLD % secret)
     Path("node.yaml").chmod(0o640)
     result = run_command("expand", "--address", "192.0.2.1")
-    assert (result.exit_code, "n1 does not run" in result.stderr) == (0, True)
+    assert (result.exit_code, "n1 is not running" in result.stderr) == (0, True)
     config = with_secret(load("node.yaml", host_name="host"))
     assert (config.cluster.name, config.access, config.gossip.profile) == ("demo", "keys", "lan")
     assert config.cluster.seeds == (config.advertise.cluster,) == (Address("192.0.2.1", 7005),)

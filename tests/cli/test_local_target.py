@@ -57,10 +57,10 @@ def test_no_name_leads_out_of_the_folder(names: list[str]) -> None:
 def test_a_file_and_a_folder_of_one_name_are_explained(tmp_path: Path) -> None:
     with TargetFolder(str(tmp_path)) as folder:
         store(folder, "a")
-        with pytest.raises(Failure, match="in the way"):
+        with pytest.raises(Failure, match="conflicts with this path"):
             store(folder, "a/b")
         store(folder, "c/d")
-        with pytest.raises(Failure, match="in the way"):
+        with pytest.raises(Failure, match="conflicts with this path"):
             store(folder, "c")
     assert (tmp_path / "a").read_bytes() == (tmp_path / "c" / "d").read_bytes() == b"new"
 

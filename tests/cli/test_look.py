@@ -14,8 +14,8 @@ AWAY = {
     "severity": "warn",
     "since": "2027-01-15T07:59:19Z",
     "about": "n3",
-    "says": "n3 is away. Nothing is refused, nothing is lost.",
-    "means": "412 writes are kept for it on n1.",
+    "says": "n3 is down. All data is still available.",
+    "means": "412 hints are stored for it on n1.",
     "do": [{"text": "Start n3 again.", "command": ""}, {"text": "Or:", "command": "remove n3"}],
 }
 SHORT = {**AWAY, "code": "copies_missing", "about": "n1", "says": "Copies are missing.", "do": []}
@@ -46,37 +46,37 @@ def test_the_exit_status_says_how_bad_it_is(
 def test_status_shows_who_is_away_and_what_to_do(store: ScriptedNode) -> None:
     make_trouble(store)
     assert run_command("status", url=store.url).stdout == (
-        "demo: n3 is away. Nothing is refused, nothing is lost.\n"
-        "NODE  ZONE  STATE          DISK  COPIES  HINTS  VERSION\n"
-        "n3    z3    away for 41 s     –   8,160      –  –\n"
-        "n1 and n2 are well (--all lists all nodes)\n"
+        "demo: n3 is down. All data is still available.\n"
+        "NODE  ZONE  STATE          DISK  REPLICAS  HINTS  VERSION\n"
+        "n3    z3    down for 41 s     –     8,160      –  –\n"
+        "n1 and n2 are healthy (--all lists all nodes)\n"
         "What to do:\n"
         "  Start n3 again.\n"
         "  Or:\n"
         "    remove n3\n"
-        "`dynamo doctor` has 1 more.\n"
+        "`dynamo doctor` shows 1 more.\n"
     )
 
 
 def test_status_shows_what_an_older_node_does_not_tell_as_a_dash(store: ScriptedNode) -> None:
     make_trouble(store)
     lines = run_command("status", "--all", url=store.url).stdout.splitlines()
-    assert lines[2].split() == ["n1", "z1", "well", "30", "%", "8,160", "412", "0.2.0"]
-    assert lines[3].split() == ["n2", "z1", "well", "–", "8,160", "–", "–"]
+    assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "0.2.0"]
+    assert lines[3].split() == ["n2", "z1", "healthy", "–", "8,160", "–", "–"]
 
 
 def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
     """A node does not know the disks of others."""
     store.members.append(member("n2", api=store.members[0]["api"]))
     own = {**BAD, "about": "n2", "says": "The disk of n2 is full."}
-    others = {**AWAY, "about": "n1", "says": "n1 is away."}
+    others = {**AWAY, "about": "n1", "says": "n1 is down."}
     store.prepare(
         "GET /v1/problems", Reply(200, {"problems": []}), Reply(200, {"problems": [own, others]})
     )
     result = run_command("status", url=store.url)
     assert result.exit_code == 11
     assert result.stdout.startswith("demo: The disk of n2 is full.\n")
-    assert "n1 is away" not in result.stdout
+    assert "n1 is down" not in result.stdout
 
 
 @pytest.mark.parametrize(
@@ -125,11 +125,11 @@ def test_where_shows_each_copy(store: ScriptedNode) -> None:
     told = {"preference": ["n1", "n4", "n3"], "stand_ins": ["n5"], "replicas": replicas}
     store.prepare("GET /v1/ring/photos/cat", Reply(200, told))
     assert run_command("where", "photos/cat", url=store.url).stdout == (
-        "COPY  NODE  STATE             FILE\n"
-        "1     n1    has it            3.4 MB  today 07:37:00\n"
-        "2     n4    has an older one  3.4 MB  2027-01-14 07:37:00\n"
-        "3     n3    is away           n5 keeps its copy meanwhile\n"
-        "+     n5    has it            3.4 MB  today 07:37:00\n"
+        "REPLICA  NODE  STATE   FILE\n"
+        "1        n1    has it  3.4 MB  today 07:37:00\n"
+        "2        n4    stale   3.4 MB  2027-01-14 07:37:00\n"
+        "3        n3    down    n5 keeps a hint for it\n"
+        "+        n5    has it  3.4 MB  today 07:37:00\n"
     )
 
 
@@ -162,7 +162,7 @@ def test_wait_ends_when_nothing_is_left_to_do(store: ScriptedNode) -> None:
     time = FakeTime()
     result = run_command("wait", url=store.url, time=time)
     assert (result.exit_code, len(time.slept)) == (0, 5)
-    assert result.stderr == "n2 is away.\nAll nodes are well.\n"
+    assert result.stderr == "n2 is down.\nAll nodes are well.\n"
 
 
 def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: ScriptedNode) -> None:
@@ -190,7 +190,7 @@ def test_wait_says_what_is_missing_when_it_gives_up(store: ScriptedNode) -> None
     time = FakeTime()
     result = run_command("wait", "--timeout", "60", url=store.url, time=time)
     assert result.exit_code == 1
-    last = "Not all is well after 60 s. n2 is away. n3 keeps 96 writes for others."
+    last = "The cluster is not healthy after 60 s. n2 is down. n3 holds 96 hints for other nodes."
     assert result.stderr.splitlines()[-1] == last
     assert sum(time.slept) == 60
 
@@ -198,7 +198,7 @@ def test_wait_says_what_is_missing_when_it_gives_up(store: ScriptedNode) -> None
 def test_wait_notices_a_killed_node_before_the_others_do(store: ScriptedNode) -> None:
     store.members.append(member("n2", api="127.0.0.1:1"))
     result = run_command("wait", "--timeout", "1", url=store.url)
-    assert (result.exit_code, "n2 is not ready. It does not run." in result.stderr) == (1, True)
+    assert (result.exit_code, "n2 is not ready. It is not running." in result.stderr) == (1, True)
 
 
 def test_wait_ends_at_once_if_the_user_may_not_see_the_members(store: ScriptedNode) -> None:
@@ -272,7 +272,7 @@ def test_the_doctor_compares_clocks(store: ScriptedNode) -> None:
 def test_the_doctor_also_works_without_a_node() -> None:
     result = run_command("doctor", url="127.0.0.1:1")
     assert result.exit_code == 1, "nothing is known about the files"
-    assert "bad   No node answers at 127.0.0.1:1" in result.stdout
+    assert "bad   No node responds at 127.0.0.1:1" in result.stdout
     assert "This machine" not in result.stdout, "nothing was found out about it"
 
 
@@ -293,12 +293,12 @@ def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
     store: ScriptedNode,
 ) -> None:
     store.prepare("GET /v1/problems", problem(404, "no_such_route", "Nothing is served."))
-    assert run_command("status", url=store.url).stdout.startswith("demo: All is well.\nNODE")
+    assert run_command("status", url=store.url).stdout.startswith("demo: Healthy.\nNODE")
     assert "n1 runs an older release" in run_command("doctor", url=store.url).stdout
     assert "n1 runs an older release" in run_command("doctor", "--json", url=store.url).stderr
     store.members.append(member("n2", liveness="dead"))
     result = run_command("status", url=store.url)
-    assert (result.exit_code, result.stdout.splitlines()[0]) == (10, "demo: n2 is away.")
+    assert (result.exit_code, result.stdout.splitlines()[0]) == (10, "demo: n2 is down.")
     store.prepare("GET /readyz", Reply(503, {"detail": "1 of 2 needed nodes are up."}))
     result = run_command("status", url=store.url)
     assert result.exit_code == 11
@@ -309,7 +309,7 @@ def test_status_does_not_call_a_node_well_whose_only_disk_hangs(store: ScriptedN
     store.members.append(member("n2"))
     store.problems = [{**SHORT, "code": "disk_hangs", "about": "n2"}]
     lines = run_command("status", url=store.url).stdout.splitlines()
-    assert [line.split()[2:4] for line in lines if line.startswith("n2 ")] == [["disk", "hangs"]]
+    assert [line.split()[2:4] for line in lines if line.startswith("n2 ")] == [["disk", "hung"]]
 
 
 def test_status_shows_a_slow_node_beside_the_others_with_their_times(store: ScriptedNode) -> None:

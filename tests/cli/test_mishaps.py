@@ -29,7 +29,7 @@ def test_a_terminal_without_a_character_gets_a_placeholder(store):
 
 def test_an_argument_that_is_no_text_is_named(store):
     done = run_process(store, "ls", "b/\udcff")
-    assert (done.returncode, b"has bytes that are no text" in done.stderr) == (2, True)
+    assert (done.returncode, b"contains bytes that are invalid" in done.stderr) == (2, True)
 
 
 def test_an_answer_of_another_program_gives_no_traceback(store):
@@ -45,7 +45,7 @@ def test_an_answer_of_another_program_gives_no_traceback(store):
         ("link b/f --for 30d", "at most 7 days"),
         ("key make k --expires 999999w", "more than a thousand years"),
         ("key make k --owner b/folder", "Write --owner b."),
-        ("bucket make b --n two", "is no number of copies"),
+        ("bucket make b --n two", "is not a replica count"),
         ("ls --node a..b", "is not the address of a node"),
     ],
 )

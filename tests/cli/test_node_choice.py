@@ -88,7 +88,7 @@ def test_a_remembered_member_is_asked_when_the_node_is_down(other: ScriptedNode)
         assert run_command("status", url=first.url).exit_code == 0
     result = run_command("ls", "photos/", url=first.url)
     assert result.exit_code == 0, result.output
-    assert "does not answer. Asking" in result.stderr
+    assert "is not responding. Using" in result.stderr
     assert other.requests("GET", "/v1/buckets/photos/objects")
     # It also knows the cluster under the names of the other members.
     with scripted_node() as third:
@@ -111,7 +111,7 @@ def test_a_key_is_enough_to_find_another_node(
         assert run_command("ls", url=first.url).exit_code == 0
         assert not first.requests("GET", "/v1/cluster")
     result = run_command("ls", url=first.url)
-    assert (result.exit_code, "Asking" in result.stderr) == (0, True)
+    assert (result.exit_code, "Using" in result.stderr) == (0, True)
 
 
 def test_a_remembered_address_of_another_cluster_is_not_used(other: ScriptedNode) -> None:
@@ -159,8 +159,8 @@ def test_a_damaged_memory_is_ignored(tmp_path: Path, text: str) -> None:
 def test_no_answer_is_one_sentence_and_status_1() -> None:
     result = run_command("ls", url="127.0.0.1:1")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr.startswith("No node answers at 127.0.0.1:1 (connection refused).")
-    assert "`dynamo init` makes one" in result.stderr
+    assert result.stderr.startswith("No node responds at 127.0.0.1:1 (connection refused).")
+    assert "`dynamo init` creates one" in result.stderr
 
 
 def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
@@ -168,7 +168,7 @@ def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
     url = "http://127.0.0.1:1"
     KnownMembers(memory_file()).remember(url, KnownCluster("c", [url], 0))
     result = run_command("ls", url="127.0.0.1:1")
-    assert "No node answers" in result.stderr
+    assert "No node responds" in result.stderr
     assert "dynamo init" not in result.stderr
 
 
@@ -203,7 +203,7 @@ def test_a_node_that_is_not_ready_is_passed_over(store: ScriptedNode, other: Scr
     time = FakeTime()
     result = run_command("ls", url=store.url, time=time)
     assert (result.exit_code, time.slept) == (0, [])
-    assert "is not ready. Asking" in result.stderr
+    assert "is not ready. Using" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -253,4 +253,4 @@ def test_the_address_for_other_nodes_is_recognized(store: ScriptedNode) -> None:
     for verb in ("status", "ls"):
         result = run_command(verb, url=store.url)
         assert result.exit_code == 1
-        assert "is not where a node serves clients" in result.stderr
+        assert "is not the API port of a node" in result.stderr

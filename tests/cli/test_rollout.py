@@ -72,7 +72,7 @@ class Kubernetes:
         late = [name for name, node in self.nodes.items() if node.caught_up_at > self.now]
         headers: Any = {}
         answer = NodeAnswer(200, headers, json.dumps({"members": members}).encode())
-        return answer, f"{late[0]} is away." if late else ""
+        return answer, f"{late[0]} is down." if late else ""
 
     def request(self, method: str, path: str, body: str | None, headers: object) -> None:
         status = self.statuses.pop(0) if self.statuses else 200
@@ -148,9 +148,9 @@ def test_a_new_pod_that_never_starts_ends_the_upgrade(
 ) -> None:
     cluster = Kubernetes(monkeypatch)
     cluster.new_pods_start = False
-    with pytest.raises(Failure, match=r"store-2 is away\. .* stops no further node"):
+    with pytest.raises(Failure, match=r"store-2 is down\. .* will stop no more nodes"):
         cluster.rollout.replace_pods()
-    assert capsys.readouterr().out == "Replacing store-2.\nWaiting. store-2 is away.\n"
+    assert capsys.readouterr().out == "Replacing store-2.\nWaiting. store-2 is down.\n"
 
 
 @pytest.mark.parametrize("runs_at", [0, NEVER], ids=["never joins", "never runs"])

@@ -31,7 +31,7 @@ BAD = [
     # Keys.
     (
         LISTEN + "foo: bar\n",
-        "foo: is not a key; known here: node, listen, advertise, tls, cluster, replication, "
+        "foo: is not a key; valid keys: node, listen, advertise, tls, cluster, replication, "
         "gossip, limits, repair, lifecycle, events, log, bootstrap, access",
     ),
     (LISTEN + "nodes: {}\n", "nodes: is not a key; did you mean node?"),
@@ -49,7 +49,7 @@ BAD = [
     ),
     (
         LISTEN + "log: {1: 2}\n",
-        "log.1: is not a key; known here: format, level, audit, audit_bytes, audit_scope",
+        "log.1: is not a key; valid keys: format, level, audit, audit_bytes, audit_scope",
     ),
     (
         LISTEN + "advertise: {names: [store.example:80]}\n",
@@ -84,8 +84,8 @@ BAD = [
     ),
     (
         LISTEN + "node: {name: !!python/object:os.x {}}\n",
-        "'node: {name: !!python/object:os.x {}}' has a value that begins with a sign of YAML;"
-        " put it in quotes",
+        "'node: {name: !!python/object:os.x {}}' has a value that begins with a YAML special "
+        "character; put it in quotes",
     ),
     # node
     (LISTEN + "node: {name: 7}\n", "node.name: 7 is not text; put it in quotes"),
@@ -104,11 +104,11 @@ BAD = [
     ),
     (
         LISTEN + "node: {data_dir: ~/data}\n",
-        "node.data_dir: '~/data' is not a folder path (~ is not expanded); use e.g. ./data/n1",
+        "node.data_dir: '~/data' is not a directory path (~ is not expanded); use e.g. ./data/n1",
     ),
     (
         LISTEN + "node: {data_dir: [a]}\n",
-        "node.data_dir: a list is not a folder path (~ is not expanded); use e.g. ./data/n1",
+        "node.data_dir: a list is not a directory path (~ is not expanded); use e.g. ./data/n1",
     ),
     (LISTEN + "node: {data_dir: 5}\n", "node.data_dir: 5 is not text; put it in quotes"),
     (LISTEN + "node: {weight: 0}\n", "node.weight: 0.0 is not a number above 0; use e.g. 1.0"),
@@ -178,7 +178,7 @@ BAD = [
     ),
     (
         LISTEN + "cluster: {seeds: [0.0.0.0:7001]}\n",
-        "cluster.seeds: 0.0.0.0:7001 cannot be dialled; use an address that others reach, "
+        "cluster.seeds: 0.0.0.0:7001 is a wildcard address; use an address that others reach, "
         "e.g. 192.0.2.10:7001",
     ),
     (
@@ -187,8 +187,8 @@ BAD = [
     ),
     (
         LISTEN + "cluster: {secret: ''}\n",
-        "cluster.secret: the value is not a text of at least one character, or a list of such "
-        'texts; use e.g. "a long random text", or null for none',
+        "cluster.secret: the value is not a non-empty string, or a list of such strings; use "
+        'e.g. "a long random text", or null for none',
     ),
     *(
         (
@@ -225,7 +225,7 @@ BAD = [
     # gossip, repair, limits, log
     (
         LISTEN + "gossip: {profile: moon}\n",
-        "gossip.profile: 'moon' is not a set of timings; use lan, wan or local",
+        "gossip.profile: 'moon' is not a timing profile; use lan, wan or local",
     ),
     (
         LISTEN + "gossip: {probe_interval: 0}\n",
@@ -241,7 +241,7 @@ BAD = [
     ),
     (
         LISTEN + "limits: {request_timeout: 10MB}\n",
-        "limits.request_timeout: '10MB' is no length of time; write it like 30s, 12h, 90d or 1h30m",
+        "limits.request_timeout: '10MB' is not a duration; write it like 30s, 12h, 90d or 1h30m",
     ),
     (
         LISTEN + "limits: {shutdown_grace: -1}\n",
@@ -253,7 +253,7 @@ BAD = [
     ),
     (
         LISTEN + "limits: {max_object_bytes: 5GX}\n",
-        "limits.max_object_bytes: '5GX' is no size; write it like 500MB or 1.5TiB",
+        "limits.max_object_bytes: '5GX' is not a size; write it like 500MB or 1.5TiB",
     ),
     (
         LISTEN + "repair: {scrub_bytes_per_second: 0}\n",
@@ -336,8 +336,8 @@ def test_a_data_dir_that_is_a_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as refusal:
         load(path, host_name="host")
     assert str(refusal.value) == (
-        f"{path}, line 2: node.data_dir: {tmp_path / 'data'} is not a folder; "
-        "give the path of a folder, new or not"
+        f"{path}, line 2: node.data_dir: {tmp_path / 'data'} is not a directory; give the path of "
+        "a new or existing directory"
     )
 
 

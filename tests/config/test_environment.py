@@ -28,8 +28,7 @@ BAD = {
     "DYNAMO_DATA_DIR": ("/data", "is not a setting; did you mean DYNAMO_NODE_DATA_DIR?"),
     "DYNAMO_NODE_ZONE": ('"z1"', "'\"z1\"' has quotes, which become part of it; leave them out"),
     "DYNAMO_CLUSTER_SECRET": ("abc\r", "the value has an invisible character; type it again"),
-    "DYNAMO_EVENTS_WEBHOOKS_W_URL": ("host:80", "is not like http://HOST:PORT/PATH or "
-                                     "https://HOST/PATH; write it so"),
+    "DYNAMO_EVENTS_WEBHOOKS_W_URL": ("host:80", "is malformed; use http://HOST:PORT/PATH or https://HOST/PATH"),
     "DYNAMO_LIMITS_MEMORY_BYTES": ("-1GB", "'-1GB' is negative; leave out the minus"),
     "DYNAMO_CLUSTER_SECRETS": ("a,b", """is not a list; write it like '["NEW", "OLD"]'"""),
     "DYNAMO_NODE_WEIGHT": ("1\udcff", "is not UTF-8; type it again"),
@@ -154,7 +153,7 @@ def test_a_wrong_variable_is_refused_in_one_line(file: Path, variable: str) -> N
 
 def test_a_setting_must_not_have_two_variables(file: Path) -> None:
     environ = {"DYNAMO_NAME": "a", "DYNAMO_NODE_NAME": "b"}
-    with pytest.raises(ConfigError, match="DYNAMO_NODE_NAME: sets the same as DYNAMO_NAME"):
+    with pytest.raises(ConfigError, match="DYNAMO_NODE_NAME: sets the same key as DYNAMO_NAME"):
         load(file, host_name="host", environ=environ)
 
 

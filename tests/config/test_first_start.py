@@ -114,7 +114,7 @@ def test_a_new_node_joins_only_with_the_secret(tmp_path: Path) -> None:
 def test_a_new_node_joins_a_cluster_without_a_secret_but_starts_none(tmp_path: Path) -> None:
     """It may be the emptied node of a cluster with a secret, whose other nodes are down."""
     settings: dict[str, Any] = {"seeds": ["192.0.2.2:7001"]}
-    with pytest.raises(ConfigError, match=r"No node in cluster.seeds answers.*`secret: \[null\]`"):
+    with pytest.raises(ConfigError, match=r"No node in cluster.seeds responds.*`secret: \[null\]`"):
         start(tmp_path, THERE, THERE, settings)
     assert start(tmp_path, THERE, THERE, {**settings, "secret": [None]}).config.cluster.sends_open
     made = start(tmp_path, THERE, THERE, settings, SeedNews(True, has_no_secret=True))
@@ -193,7 +193,7 @@ def test_a_new_node_refuses_a_weak_secret_unless_its_cluster_runs(tmp_path: Path
     with pytest.raises(ConfigError, match=r"can be guessed.*openssl rand"):
         start(tmp_path, THERE, THERE, {"secret": "demo"})
     joining = {"secret": "demo", "seeds": ["192.0.2.9:7001"]}
-    with pytest.raises(ConfigError, match="None of them answers"):
+    with pytest.raises(ConfigError, match="None of them responds"):
         start(tmp_path, THERE, THERE, joining)
     assert start(tmp_path, THERE, THERE, joining, CLOSED).config.cluster.secrets == ("demo",)
     both = start(tmp_path, THERE, THERE, {"secret": ["demo", STRONG]})

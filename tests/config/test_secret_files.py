@@ -44,8 +44,8 @@ def test_the_lines_of_a_file_are_the_secrets_of_a_list(tmp_path: Path) -> None:
     [
         (None, "cannot be read (No such file or directory)"),
         (b"\n", "has 0 lines with a secret"),
-        (b"null\n", "says that there is no secret"),
-        (b"\xfe\xfd", "is not a text"),
+        (b"null\n", "contains only null"),
+        (b"\xfe\xfd", "is not text"),
     ],
 )
 def test_a_file_without_a_secret_is_refused(
@@ -69,7 +69,7 @@ def test_the_content_of_a_file_is_checked_and_not_printed(tmp_path: Path) -> Non
 def test_a_secret_and_its_file_exclude_each_other(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("one")
     path = written(tmp_path, "secret: two, secret_file: secret")
-    with pytest.raises(ConfigError, match=r"is given beside cluster\.secret; keep one"):
+    with pytest.raises(ConfigError, match=r"conflicts with cluster\.secret; keep one"):
         load(path, host_name="n1")
 
 

@@ -130,7 +130,7 @@ def test_k_kills_the_last_node_and_s_starts_it_again(demo: Demo) -> None:
 def test_a_fault_that_lets_files_fail_needs_the_key_twice(demo: Demo, key: str) -> None:
     demo.press("f")
     told = demo.press(key)
-    assert "Without n2, only n1 is left, and to store a file takes 2." in told
+    assert "Without n2, only n1 is left, and a write needs 2." in told
     assert demo.states() == ["running", "running", "frozen"]
     demo.press(key)
     assert demo.states()[1] != "running"
@@ -141,13 +141,13 @@ def test_a_fault_that_lets_files_fail_needs_the_key_twice(demo: Demo, key: str) 
 
 
 def test_b_changes_a_byte_on_a_disk_and_reads_the_file(demo: Demo) -> None:
-    assert "n3 has no copy of galaxy.svg" in demo.press("b")
+    assert "n3 has no replica of galaxy.svg" in demo.press("b")
     name = blake3(galaxy()).hexdigest()
     for node in demo.cluster.nodes[:2]:
         path = node.config.node.data_dir / "chunks" / name[:2] / name
         path.parent.mkdir(parents=True)
         path.write_bytes(galaxy())
-    assert "n2 has another byte in galaxy.svg on its disk now" in demo.press("b")
+    assert "n2 now has a corrupt byte in its replica of galaxy.svg" in demo.press("b")
     changed = path.read_bytes()
     assert sum(a != b for a, b in zip(changed, galaxy(), strict=True)) == 1
     assert any(url.startswith("http://h:2/") and url.endswith(".svg") for url in demo.nodes.asked)

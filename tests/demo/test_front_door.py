@@ -113,7 +113,7 @@ def test_if_a_node_dies_a_write_that_it_had_is_not_sent_again() -> None:
     assert len(house.reactor.tcpClients) == 1
     (answer,) = house.answers()
     assert answer.status == 503
-    assert "n1 failed before it answered" in answer.json()["detail"]
+    assert "n1 failed before it responded" in answer.json()["detail"]
 
 
 def test_a_long_request_is_not_kept_in_memory() -> None:

@@ -65,7 +65,7 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
             problem_ended(LOST, "n2", 90.0),
             "problem_ended",
             "n1",
-            "Over after 90 s: Two nodes are down.",
+            "Resolved after 90 s: Two nodes are down.",
         ),
     ],
     ids=lambda value: value if isinstance(value, str) and " " not in value else "",
@@ -167,18 +167,18 @@ class Follower:
 def test_the_changes_of_a_ring_are_told_at_their_begin_and_end() -> None:
     node = Follower()
     node.follow(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
-    assert node.texts() == [("founded", "n1", "The cluster begins with n1, n2 and n3.")]
+    assert node.texts() == [("founded", "n1", "The cluster was bootstrapped with n1, n2 and n3.")]
     node.follow(node.layout)
     node.follow(node.layout.renew())
     assert node.texts() == []
     node.change(ring("n1", "n2", "n3", "n4"), 42.0)
     assert node.texts() == [
-        ("joining", "n4", "n4 joins the cluster. About 51 GB will move."),
+        ("joining", "n4", "n4 is joining the cluster. About 51 GB will move."),
         ("joined", "n4", "n4 has joined the cluster. About 51 GB moved in 42 s."),
     ]
     node.change(ring("n2", "n3", "n4"), 42.0)
     assert [text for _, _, text in node.texts()] == [
-        "n1 leaves the cluster. About 48 GB will move.",
+        "n1 is leaving the cluster. About 48 GB will move.",
         "n1 has left the cluster. About 48 GB moved in 42 s.",
     ]
 
@@ -188,7 +188,8 @@ def test_a_dead_member_is_removed() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3", "n8", "n9").members, 7))
     node.change(ring("n1", "n2", "n3", "n4", "n5"), 1.0)
     assert [text.partition(" About")[0] for _, _, text in node.texts()] == [
-        "n4 and n5 join the cluster. n8 leaves the cluster. n9 is removed from the cluster.",
+        "n4 and n5 are joining the cluster. n8 is leaving the cluster. n9 is being removed from "
+        "the cluster.",
         "n4 and n5 have joined the cluster. n8 has left the cluster. "
         "n9 was removed from the cluster.",
     ]
@@ -198,7 +199,7 @@ def test_a_new_number_of_processes_is_no_new_share() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.change(ring("n1", "n2", "n3", "n3/2"), 1.0)
     assert [(kind, text.partition(" About")[0]) for kind, _, text in node.texts()] == [
-        ("regrouping", "n3 changes its number of processes."),
+        ("regrouping", "n3 is changing its number of processes."),
         ("regrouped", "n3 has its new number of processes."),
     ]
 
@@ -207,8 +208,8 @@ def test_a_change_of_weights_has_no_newcomers() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.change(Ring([*ring("n1", "n2").members, RingMember("n3", weight=2.0)], 64, 3), 1.0)
     assert node.texts() == [
-        ("resizing", "n3", "n3 gets another share of the data."),
-        ("resized", "n3", "n3 has another share of the data now."),
+        ("resizing", "n3", "n3 is changing its weight or zone."),
+        ("resized", "n3", "n3 has changed its weight or zone."),
     ]
 
 
@@ -226,7 +227,7 @@ def test_a_node_that_missed_the_change_hears_of_its_result() -> None:
     node.follow(layout.switch_reads().finish().change(ring("n2", "n3", "n4").members))
     assert [text.partition(" About")[0] for _, _, text in node.texts()] == [
         "n4 has joined the cluster.",
-        "n1 leaves the cluster.",
+        "n1 is leaving the cluster.",
     ]
 
 

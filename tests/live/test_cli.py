@@ -57,12 +57,12 @@ async def test_files_survive_a_killed_node(cluster: Cluster, tmp_path: Path) -> 
     await dynamo(cluster, "cp", "-r", "photos/new", "photos/copy")
     cluster["n1"].kill()
     told = await dynamo(cluster, "cp", "-r", "photos/copy", "./back")
-    assert b"does not answer. Asking" in told.stderr
+    assert b"is not responding. Using" in told.stderr
     (source / "input").write_bytes(b"piped" * 2_000_000)
     assert subprocess.run(["diff", "-r", source, tmp_path / "back"], check=False).returncode == 0
     for other in ("n2", "n3"):
         await cluster.sees(other, "n1", "dead")
-    assert b"is away" in (await dynamo(cluster, "where", "photos/new/large")).stdout
+    assert b"  down" in (await dynamo(cluster, "where", "photos/new/large")).stdout
     await dynamo(cluster, "rm", "-r", "photos/new", "--yes")
     await dynamo(cluster, "ls", "photos/new", status=3)
 
@@ -98,7 +98,7 @@ async def test_a_node_tells_systemd_when_it_serves_clients(
             cluster["n1"].start()
             said = await deferToThread(found.recv, 9999)
             assert said.startswith(b"READY=1\n")
-            while not said.endswith(b"STATUS=Serves clients."):
+            while not said.endswith(b"STATUS=Serving clients."):
                 said = await deferToThread(found.recv, 9999)
             assert (await cluster.ask("n1", "GET", "/readyz")).status == 200
             cluster["n1"].send(signal.SIGTERM)

@@ -245,9 +245,9 @@ async def test_a_file_that_no_browser_can_name_does_not_take_its_bucket_along(
     files.page.js("document.querySelector('.list tbody input').click()")
     files.press("Delete", ".tools")
     files.press("Delete", "dialog")
-    files.says("No browser can ask for the name")
+    files.says("Browsers cannot request the name")
     files.page.go(f"{files.cluster['n1'].url}/?again#/where/{files.bucket}/..")
-    files.says("No browser can ask for the name")
+    files.says("Browsers cannot request the name")
     assert await files.keys() == [".."]
 
 
@@ -314,20 +314,20 @@ async def test_the_pages_show_a_killed_node_and_who_keeps_its_copies(
     files: Files, browser: Browser
 ) -> None:
     cluster, page = files.cluster, browser.open(f"{files.cluster['n1'].url}/")
-    page.wait("document.querySelector('h1')?.innerText === 'All is well.'", SOON_S)
+    page.wait("document.querySelector('h1')?.innerText === 'Healthy'", SOON_S)
     page.wait("document.querySelectorAll('.nodes tbody tr').length === 3", SOON_S)
     sizes = [size for url, size in page.loaded_bytes.items() if "/v1/" not in url]
     assert 10_000 < sum(sizes) < PAGE_BYTES_MAX
 
     cluster["n3"].kill()
     await cluster.sees("n1", "n3", "dead")
-    page.wait("document.querySelector('h1').innerText.startsWith('n3 is away.')")
+    page.wait("document.querySelector('h1').innerText.startsWith('n3 is down.')")
     await files.ask("PUT", "late.txt", b"written without n3")
     files.open("late.txt")
-    files.page.wait("/n3 is away; n[12] keeps/.test(document.body.innerText)", SOON_S)
+    files.page.wait("/n3 is down; n[12] holds/.test(document.body.innerText)", SOON_S)
 
     cluster["n1"].kill()
     page.wait("document.querySelector('[role=alert]')")
-    assert "n1 does not answer." in page.text("[role=alert]")
+    assert "n1 is not responding." in page.text("[role=alert]")
     other = page.js("document.querySelector('[role=alert] a').href")
     assert other.startswith(cluster["n2"].url)

@@ -88,7 +88,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     log_in(page, "admin", "a wrong token")
     page.wait_for_text("The admin token is wrong.", SOON_S)
     log_in(page, "admin", TOKEN)
-    page.wait_for_text("All is well.", SOON_S)
+    page.wait_for_text("Healthy", SOON_S)
     page.go(f"{node['n1'].url}/?again#/keys")  # The tab is still logged in.
     page.wait("document.querySelector('.title button:enabled')", SOON_S)
     page.click_button("New key", seconds=SOON_S)
@@ -99,7 +99,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
         " select.dispatchEvent(new Event('input', {bubbles: true})); })"
         "(document.querySelector('dialog select[name=bucket]'))"
     )
-    page.click_button("Make the key", "dialog", SOON_S)
+    page.click_button("Create key", "dialog", SOON_S)
     page.wait_for_text("Copy the secret now.", SOON_S)
     key_id, secret = page.js(
         "[...document.querySelectorAll('dialog .command code')].slice(0, 2).map(c => c.innerText)"
@@ -126,7 +126,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     assert (await ask(node, "GET", "buckets/photos/objects", Authorization=bearer)).status == 403
     page.click_button("Revoke", ".details", SOON_S)
     page.click_button("Revoke", "dialog", SOON_S)
-    page.wait_for_text("<b>laptop is revoked. All nodes refuse it.", SOON_S)
+    page.wait_for_text("<b>laptop is revoked. All nodes reject it.", SOON_S)
     told = await ask(node, "GET", "buckets/photos/objects", Authorization=bearer)
     assert (told.status, told.json()["code"]) == (403, "unknown_key")
     page.close()

@@ -107,7 +107,7 @@ async def test_a_deleted_folder_comes_back(node, browser):
     use(page, "Delete")
     page.wait_for_text("Deleted 3 files", SOON_S)
     use(page, "Restore <img")
-    page.wait_for_text("3 files will come back.", SOON_S)
+    page.wait_for_text("3 files will be restored.", SOON_S)
     look_at(page)
     page.press("Enter")
     page.wait_for_text("Restored 3 files.", SOON_S)
@@ -162,15 +162,15 @@ async def test_each_setting_says_what_it_does_and_does_it(node, browser):
     page = owner.open(browser, f"files/{owner.bucket}/")
     use(page, "Settings")
     for setting, fields, effect, state in (
-        ("Expiry", {"prefix": FOLDER[:28], "days": "7"}, "Nobody can bring", "7 days after they"),
+        ("Expiry", {"prefix": FOLDER[:28], "days": "7"}, "cannot be undone", "7 days after they"),
         ("Old versions", {"days": "14"}, "its own first version", "removed after 14 days"),
         ("Size limit", {"most": "1.5"}, "None is deleted.", "At most 1.5 GB"),
         ("Size limit", {"most": "0,5 tb"}, "At 500 GB the bucket", "At most 500 GB"),
         ("Other web sites", {"site": "https://Example.com/a"}, "They stay", "may send GET"),
         ("Web site", {"error": "<b>404.html"}, "only those that are public", "“<b>404.html”"),
         ("Encryption", {}, "They stay as they are.", "New files are encrypted"),
-        ("Copies", {"n": "2", "w": "quorum"}, "the nodes adjust them", "2 copies of each file"),
-        ("Public access", None, "public at once, also their old", "Anybody with the address"),
+        ("Replicas", {"n": "2", "w": "quorum"}, "added or removed", "2 replicas of each file"),
+        ("Public access", None, "public immediately, also their old", "Anybody with the address"),
     ):
         use(page, f"{setting}:")
         page.wait("document.querySelector('dialog[open]')")
@@ -210,13 +210,13 @@ async def test_one_login_shows_the_cluster_and_the_files(node, browser):
     for name, word, why in (
         ("nonsense", "x", "the cluster has no such key"),
         (key_id, "x", "the secret does not belong to it"),
-        (key_id, "“x”", "it has a character"),
+        (key_id, "“x”", "invalid character"),
     ):
         log_in(page, name, word)
         page.wait_for_text(f"The access key is wrong: {why}", SOON_S)
     fill(page, password=secret, token=TOKEN)
     page.press("Enter")
-    page.wait_for_text("All is well.", SOON_S)
+    page.wait_for_text("Healthy", SOON_S)
     page.go(f"{node['n1'].url}/?again#/files/both/a.svg")
     page.wait("document.querySelector('.preview')?.naturalWidth === 40", SOON_S)
     page.wait("document.querySelector('.file-ring')", SOON_S)
@@ -286,6 +286,6 @@ async def test_the_command_lists_versions_and_restores(node, monkeypatch, tmp_pa
         run_command("restore", "shell/dir/f", "--as-of", f"{day} {clock}", url=node["n1"].url)
         assert len(await owner.file("GET", "dir/f")) == int(size)
     assert "is in the future" in run("restore shell/dir/ --as-of 2999-01-01", 2)
-    assert "is no time" in run("restore shell/dir/ --as-of soon", 2)
+    assert "is not a time" in run("restore shell/dir/ --as-of soon", 2)
     monkeypatch.setenv("DYNAMO_KEY", "nonsense.secret")
     assert "The access key is wrong." in run("versions shell/", 4)

@@ -157,7 +157,7 @@ def test_if_a_node_dies_at_the_start_the_demo_shows_its_log_and_ends(
     process = start(confs(tmp_path, "n1", "dies"))
     printed, _ = process.communicate(timeout=60)
     assert process.returncode == 1
-    assert "dies ended at the start (exit status 3)." in printed
+    assert "dies exited during startup (exit status 3)." in printed
     assert f"The last lines of {tmp_path}/data/dies.log:\n  dies begins\n" in printed
     assert "all nodes have stopped" in printed.splitlines()[-1]
 
@@ -251,11 +251,11 @@ def test_a_newcomer_sees_a_node_die_and_nothing_fail(tmp_path: Path, start: Star
     ends = dict.fromkeys(("stdin", "stdout", "stderr"), terminal.other)
     options = [*confs(tmp_path, "n1", "n2", "n3"), "--port", str(free_ports(1)[0])]
     process = start(options, REAL, start_new_session=True, preexec_fn=take_terminal, **ends)
-    terminal.wait_for("Press k, and one of them dies")
+    terminal.wait_for("Press k to kill one of them")
     terminal.wait_for(r"[1-9]\d* files? written and read each second, \S*0 failed")
     os.write(terminal.main, b"k")
     terminal.wait_for("n3 was killed")
-    terminal.wait_for(r"[1-9]\d* writes are kept for it on")
+    terminal.wait_for(r"[1-9]\d* hints are stored for it on")
     terminal.wait_for(r"[1-9]\d* files? written and read each second, \S*0 failed")
     os.write(terminal.main, b"s")
     terminal.wait_for("n3 is back after")

@@ -47,7 +47,9 @@ def test_a_store_on_one_machine_becomes_a_cluster(machines: Machines) -> None:  
     one, other = machines
     for machine in machines:
         machine.run("ip route del default")
-    one.leave_running("dynamo init --name n1 --address 127.0.0.1", until="The cluster begins")
+    one.leave_running(
+        "dynamo init --name n1 --address 127.0.0.1", until="The cluster was bootstrapped"
+    )
     store_files(one)
     _, expand = commands_of(one, "cd /; ! dynamo invite")
     (login,), invitation = commands_of(one, expand)
@@ -64,7 +66,7 @@ def test_each_machine_of_a_cluster_without_a_secret_needs_one_command(
 ) -> None:
     one, other = machines
     unsafe = "--set 'cluster.secret=[null]' --set access=open"
-    one.leave_running(f"dynamo init --name n1 {unsafe}", until="The cluster begins")
+    one.leave_running(f"dynamo init --name n1 {unsafe}", until="The cluster was bootstrapped")
     other.leave_running(f"{one.run('dynamo invite').strip()} --name n2", until=JOINED)
     one.run("dynamo wait")
     store_files(one)
@@ -80,7 +82,9 @@ def test_a_node_that_joins_with_the_secret_alone_finds_the_name(
     machines: Machines,  # noqa: F811
 ) -> None:
     one, other = machines
-    one.leave_running("dynamo init", until="The cluster begins")  # Both have one host name.
+    one.leave_running(
+        "dynamo init", until="The cluster was bootstrapped"
+    )  # Both have one host name.
     invitation, _, name = one.run("dynamo invite").strip().partition(" --set cluster.name=")
     assert re.fullmatch(r"[a-z]+-[a-z]+", name)
     other.leave_running(invitation, until="-10-9-0-2 has joined the cluster")
@@ -89,7 +93,7 @@ def test_a_node_that_joins_with_the_secret_alone_finds_the_name(
 
 def test_a_file_that_names_no_cluster_joins_one_of_init(machines: Machines) -> None:  # noqa: F811
     one, other = machines
-    one.leave_running("dynamo init --name n1", until="The cluster begins")
+    one.leave_running("dynamo init --name n1", until="The cluster was bootstrapped")
     invitation = one.run("dynamo invite").strip()
     (other.folder / "node.yaml").write_text(
         "node: {name: n2}\n"

@@ -86,7 +86,9 @@ def test_one_command_adds_a_node_to_a_cluster_without_a_secret(
 ) -> None:
     one, other = machines
     secret = "--set 'cluster.secret=[null]' --set access=open"
-    one.leave_running(f"dynamo init --name n1 {secret}", until="The cluster begins with n1")
+    one.leave_running(
+        f"dynamo init --name n1 {secret}", until="The cluster was bootstrapped with n1"
+    )
     one.run("sed -i '/^cluster:/,/null/d' node.yaml")  # As under a release without secrets.
     invitation = one.run("dynamo invite").strip()
     assert invitation == "dynamo init --join 10.9.0.1:7001 --set access=open"

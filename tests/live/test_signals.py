@@ -65,7 +65,7 @@ async def test_a_second_sigterm_does_not_interrupt_an_upload(cluster: Cluster) -
     node = cluster["n1"]
     await cluster.ask("n1", "PUT", "/v1/buckets/b")
     with begun_upload(node) as upload:
-        for told in ("shutting down", "stopping already"):
+        for told in ("shutting down", "already stopping"):
             node.send(signal.SIGTERM)
             await until(partial(logged, node, told), f"the node logs {told!r}")
         upload.sendall(BODY[-200_000:])
@@ -81,7 +81,7 @@ async def test_several_signals_at_once_stop_a_node_in_order(cluster: Cluster) ->
     for number in (signal.SIGSTOP, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCONT):
         node.send(number)
     assert await node.ended() in (0, -signal.SIGTERM, -signal.SIGINT)
-    assert "stopping already" in node.log_text()
+    assert "already stopping" in node.log_text()
 
 
 async def logged(node: Process, text: str) -> bool:

@@ -17,7 +17,7 @@ def look(**facts: Any) -> Snapshot:
     return Snapshot(name="n2", api="a:1", neighbours=others, silent_processes=("n1/2",), **facts)
 
 
-@pytest.mark.parametrize(("fault", "words"), [("", "is away"), ("is read-only", "is read-only")])
+@pytest.mark.parametrize(("fault", "words"), [("", "is down"), ("is read-only", "is read-only")])
 def test_other_nodes_name_a_dead_disk_by_its_folder(fault: str, words: str) -> None:
     (problem,) = find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/mnt/my disk", fault=fault)}))
     assert (problem.code, problem.says) == ("disk_away", f"The disk /mnt/my disk of n1 {words}.")
@@ -31,4 +31,7 @@ def test_a_disk_that_was_given_up_is_no_problem_any_more() -> None:
 def test_processes_with_equal_shares_on_unequal_disks_are_a_problem() -> None:
     seen = Snapshot(name="n1", disk=DiskState(where="/data"), process_room=(90 * 10**9, 10**9))
     (problem,) = find_problems(seen)
-    assert problem.says == "The processes of n1 get equal shares, but have from 1.0 GB to 90 GB."
+    assert problem.says == (
+        "The processes of n1 get equal shares of the data, but their capacities range from 1.0 "
+        "GB to 90 GB."
+    )

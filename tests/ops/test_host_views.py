@@ -34,8 +34,8 @@ def test_a_full_disk_is_one_problem_but_each_process_has_its_own_damage() -> Non
     found = [[(p, 9.0 - n) for p in find_problems(attrs.evolve(seen, process=n))] for n in (1, 2)]
     assert [(problem.says, since) for problem, since in merge_problems(found)] == [
         ("The disk of n1 is full.", 7.0),
-        ("2 copies on the disk of n1 (process 1) are damaged.", 8.0),
-        ("2 copies on the disk of n1 (process 2) are damaged.", 7.0),
+        ("2 replicas on the disk of n1 (process 1) are damaged.", 8.0),
+        ("2 replicas on the disk of n1 (process 2) are damaged.", 7.0),
     ]
 
 
@@ -48,7 +48,7 @@ def test_a_missing_process_with_the_only_copies_is_not_called_harmless() -> None
     )
     unreadable, away = find_problems(seen)
     assert (unreadable.severity, away.code) == ("bad", "process_away")
-    assert away.means.startswith("Some files cannot be read meanwhile.")
+    assert away.means.startswith("Some files are temporarily unreadable.")
     assert [remedy.text for remedy in unreadable.do] == [away.do[0].text]
 
 
@@ -56,7 +56,7 @@ def test_what_the_processes_of_a_host_report_alike_is_told_once() -> None:
     repeats = Repeats()
 
     def is_told(reporter: str, at: float, seconds: int) -> bool:
-        text = f"Over after {seconds} s: The disk is full."
+        text = f"Resolved after {seconds} s: The disk is full."
         return not repeats.is_repeat(reporter, NoticeReport(1, at, "problem_ended", "", text))
 
     assert is_told("n1", 0, 10)

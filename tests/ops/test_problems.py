@@ -45,12 +45,18 @@ def test_a_healthy_cluster_has_no_problems() -> None:
 
 
 CASES: list[tuple[list[Problem], str, str, bool, str]] = [
-    (on_disk(faults=("It burns.",)), "disk_fails", "bad", True, "The disk of n1 fails: It burns."),
-    (on_disk(silent_s=11.0), "disk_hangs", "bad", True, "The disk of n1 does not answer."),
+    (
+        on_disk(faults=("It burns.",)),
+        "disk_fails",
+        "bad",
+        True,
+        "The disk of n1 is failing: It burns.",
+    ),
+    (on_disk(silent_s=11.0), "disk_hangs", "bad", True, "The disk of n1 is unresponsive."),
     (on_disk(full=True), "disk_full", "bad", True, "The disk of n1 is full."),
     (on_disk(full_in_s=7200.0), "disk_fills", "warn", False, "full in 2 hours"),
-    (on_disk(restored=1), "folders_missing", "note", False, "Folders disappeared from /data"),
-    (on_disk(damaged=3), "copies_damaged", "warn", False, "3 copies on the disk of n1"),
+    (on_disk(restored=1), "folders_missing", "note", False, "Directories disappeared from /data"),
+    (on_disk(damaged=3), "copies_damaged", "warn", False, "3 replicas on the disk of n1"),
     (found(joined=False, why_not_joined="So."), "not_joined", "warn", True, "So."),
     (
         found(joined=False, mismatch=True, why_not_joined="So."),
@@ -59,14 +65,14 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
         True,
         "So.",
     ),
-    (found(role="joining"), "joining", "note", True, "n1 is joining. It copies"),
-    (found(role="leaving"), "leaving", "note", True, "n1 is leaving. It hands over"),
+    (found(role="joining"), "joining", "note", True, "n1 is joining. It is fetching"),
+    (found(role="leaving"), "leaving", "note", True, "n1 is leaving. It is handing off"),
     (
         found(alive=1, silent=("n2", "n3")),
         "quorum_lost",
         "bad",
         True,
-        "A read or write needs 2 nodes, and only 1 node is up. Away: n2 and n3.",
+        "A read or write needs 2 nodes, and only 1 node is up. Down: n2 and n3.",
     ),
     (
         found(partitions=Partitions(60, 0, 4)),
@@ -80,25 +86,25 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
         "copies_missing",
         "warn",
         False,
-        "All files have fewer than 3 copies within reach.",
+        "All files have fewer than 3 reachable replicas.",
     ),
-    (neighbour(away_s=1.0), "node_away", "warn", False, "n2 is away. Nothing is refused"),
+    (neighbour(away_s=1.0), "node_away", "warn", False, "n2 is down. All data is still available"),
     (neighbour(away_s=1.0, liveness="left"), "node_away", "warn", False, "n2 was stopped."),
-    (neighbour(away_s=3600.0), "node_away", "warn", False, "n2 is away, for over an hour."),
+    (neighbour(away_s=3600.0), "node_away", "warn", False, "n2 is down, for over an hour."),
     (neighbour(mismatch="is odd"), "neighbour_differs", "warn", False, "n2 is odd."),
     (neighbour(refilling=5), "disk_refills", "note", False, "5 partitions are left"),
     (neighbour(clock_ahead_s=3.0), "clock_off", "warn", False, "n2 is 3 s ahead of the clock"),
     (found(paused=("scrub",)), "task_paused", "note", False, "scrub is paused"),
     (found(late_scrub_age_s=40 * 86400), "scrub_late", "warn", False, "for 40 days"),
-    (found(change_waits=("For n2.",)), "change_waits", "note", False, "waits. For n2."),
+    (found(change_waits=("For n2.",)), "change_waits", "note", False, "is blocked. For n2."),
     (
         found(tombstones=7, tombstones_wait="n2 must be there"),
         "tombstones_wait",
         "note",
         False,
-        "7 deleted files still take some room: n2 must be there.",
+        "7 deleted files still take disk space: n2 must be there.",
     ),
-    (neighbour(undelivered=3), "hints_stay", "warn", False, "n1 cannot hand over 3 writes that n2"),
+    (neighbour(undelivered=3), "hints_stay", "warn", False, "n1 cannot deliver 3 hints to it"),
     (neighbour(udp_blocked=True), "udp_blocked", "warn", False, "over TCP, but not over UDP"),
     (
         found(releases={"0.2": ("n3",), "": ("n1", "n2")}),
@@ -112,7 +118,7 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
         "many_versions",
         "warn",
         False,
-        "The file b/cat has 17 versions that do not know of each other. 2 other files have over",
+        "The file b/cat has 17 siblings. 2 other files have over",
     ),
     (found(flooded_at="[::]:7001"), "gossip_flooded", "warn", False, "arrive at [::]:7001 than n1"),
     (found(open_at="0.0.0.0:7001"), "open_to_strangers", "warn", False, "reaches 0.0.0.0:7001"),
@@ -122,14 +128,14 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
         "certificate_ends",
         "warn",
         False,
-        "ends in 10 days",
+        "expires in 10 days",
     ),
     (
         found(certificates_end_s={"other nodes": -1.0}),
         "member_certificate_ends",
         "warn",
         False,
-        "has ended",
+        "has expired",
     ),
     (found(log_fault="no room"), "log_fails", "warn", False, "cannot be written: no room"),
 ]
@@ -152,14 +158,14 @@ def test_members_of_a_zone_that_die_together_are_reported_once() -> None:
     neighbours = tuple(Neighbour(name=n, zone=z, died_s=s) for n, z, s in members)
     (problem,) = found(neighbours=neighbours)
     assert (problem.code, problem.about) == ("zone_away", "z1")
-    assert problem.says == "n3 and n4 of zone z1 went away at the same moment."
+    assert problem.says == "n3 and n4 of zone z1 went down at the same time."
     assert found(neighbours=neighbours[2:]) == []
 
 
 def test_hints_for_a_node_that_is_down_are_reported() -> None:
     """The report also has a command that removes the node. It works for any name."""
     (problem,) = neighbour(name="it's", away_s=5.0, kept=412, keepers=("n1", "n4"))
-    assert problem.means == "412 writes are kept for it on n1 and n4."
+    assert problem.means == "412 hints are stored for it on n1 and n4."
     command = problem.do[1].command
     assert split(command) == ["dynamo", "ring", "remove", "it's", "--node", "127.0.0.1:8001"]
 
@@ -196,7 +202,7 @@ def test_commands_fit_a_node_that_talks_tls() -> None:
 def test_a_node_that_is_down_is_not_called_harmless_while_reads_fail() -> None:
     problems = found(alive=1, silent=("n2", "n3"), neighbours=(Neighbour(name="n2", away_s=1.0),))
     assert [problem.code for problem in problems] == ["quorum_lost", "node_away"]
-    assert problems[1].says == "n2 is away."
+    assert problems[1].says == "n2 is down."
 
 
 def test_the_clock_that_differs_from_all_others_is_the_wrong_one() -> None:
@@ -229,5 +235,5 @@ def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
 def test_a_member_that_may_have_the_only_copy_is_not_called_harmless() -> None:
     away = (Neighbour(name="n2", away_s=5.0),)
     (problem,) = find_problems(attrs.evolve(WELL, neighbours=away, copies_least=1))
-    assert "nothing is lost" not in problem.says
+    assert "still available" not in problem.says
     assert "would be lost" in problem.do[1].text

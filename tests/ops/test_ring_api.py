@@ -449,7 +449,7 @@ def test_a_refusal_because_of_another_change_says_when_that_change_ends(path: st
     refused = desk.post(path, body)
     assert (refused.status, refused.json()["code"]) == (409, "change_under_way")
     assert refused.json()["detail"] == (
-        "c is still joining. b is late. The change under way is expected to end in 42 s."
+        "c is still joining. b is late. The change in progress is expected to finish in 42 s."
     )
 
 

@@ -53,10 +53,10 @@ def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
     room = store.room()
     assert [sample["used"] for sample in room["history"]] == [1000, 5000, 5000]
     assert list(room_sentences(room)) == [
-        "Files take 5 kB, and 62 GB more fit with 3 copies each. "
-        "The disks have 186 GB free of 300 GB.",
+        "Files take 5 kB. Remaining capacity: 62 GB with 3 replicas each. The disks have 186 GB "
+        "free of 300 GB.",
         "Buckets: photos 5 kB.",
-        "Files grew by 4 kB in 7 days. At this pace the disk of n1 is full in 16 days.",
+        "Usage grew by 4 kB in 7 days. At this rate the disk of n1 will be full in 16 days.",
     ]
     assert b"The disk of n2 will be full in 16 days" in store.get("/v1/problems")
     metrics = store.get("/metrics").decode().splitlines()

@@ -37,10 +37,10 @@ def test_it_reports_the_start_at_once_and_then_what_the_node_waits_for(
     with pytest.raises(BlockingIOError):
         found.recv(999)
     clock.advance(LOOK_S)
-    assert found.recv(999) == b"STATUS=Serves clients."
+    assert found.recv(999) == b"STATUS=Serving clients."
     manager.stop()
     assert clock.getDelayedCalls() == []
-    assert found.recv(999) == b"STOPPING=1\nSTATUS=Finishes its requests."
+    assert found.recv(999) == b"STOPPING=1\nSTATUS=Draining requests."
 
 
 @pytest.mark.parametrize("address", ["", "/nowhere/notify", "@nobody", "vsock:2:1"])

@@ -39,7 +39,7 @@ def test_each_quantity_may_be_in_quotes_and_have_a_unit() -> None:
         (b'{"max_bytes": 1,000}', "has a comma in a number"),
         (b'{"n": 03}', "begins with 0"),
         (b'{"public": "${OPEN}"}', 'public: "${OPEN}" has an unexpanded variable'),
-        (b"```json\n{}\n```", "copied from"),
+        (b"```json\n{}\n```", "code fences"),
     ],
 )
 def test_a_refusal_names_the_cause(body: bytes, why: str) -> None:
@@ -48,4 +48,4 @@ def test_a_refusal_names_the_cause(body: bytes, why: str) -> None:
 
 def test_a_quantity_with_two_meanings_is_refused_with_both() -> None:
     told = ask(S3Cluster(1), "PUT", "buckets/b", b'{"max_bytes": "1,500 GB"}')
-    assert told["detail"] == 'max_bytes: "1,500 GB" has two meanings; write 1500 or 1.5.'
+    assert told["detail"] == 'max_bytes: "1,500 GB" is ambiguous; write 1500 or 1.5.'

@@ -144,7 +144,7 @@ def test_the_removal_of_one_of_two_lost_members_names_the_other() -> None:
     world.run_for(3.0)
     assert n1.changing.layouts.missing_members() == ["n5"]
     (removal,) = (p for p, _ in n1.self_check.problems() if p.about == "n4")
-    assert removal.says == "The removal of n4 waits, because n5 is away too."
+    assert removal.says == "The removal of n4 is blocked, because n5 is down too."
     assert [r.command.split()[:4] for r in removal.do if r.command] == [
         ["dynamo", "ring", "remove", "n5"]
     ]

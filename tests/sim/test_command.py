@@ -74,7 +74,7 @@ def test_a_trace_shows_starts_faults_members_clients_and_the_end() -> None:
         "the cluster is ready",
         "is over",
         "all faults are over",
-        "log info: The cluster begins with n1",
+        "log info: The cluster was bootstrapped with n1",
         "acked 200",
         " reads ",
         "udp > ",

@@ -64,7 +64,7 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
         cluster.run(15)
     away = {line.partition(" is down (")[0] for line in map(formatEvent, logged)}
     assert away & {"n2", "n2 (process 1)"} == {"n2 (process 1)"}
-    says = "n2 is up, but 1 of its 2 processes is away (process 1)."
+    says = "n2 is up, but 1 of its 2 processes is down (process 1)."
     assert problems(cluster, "n1/2") == problems(cluster, "n2/2") == [("process_away", says)]
     assert cluster.ask("/v1/cluster")["members"][1]["liveness"] == "alive"
     cluster.start("n2")
@@ -103,7 +103,7 @@ def test_a_host_is_ready_only_when_all_its_processes_have_started() -> None:
     cluster.kill("n2/1")
     cluster.start("n2/1")
     cluster.run(5)
-    with pytest.raises(RequestFailed, match=r"still waits for n2 \(process 2\)"):
+    with pytest.raises(RequestFailed, match=r"still waiting for n2 \(process 2\)"):
         cluster.ask("/readyz", at="n2")
     cluster.start("n2/2")
     cluster.run(5)
@@ -120,4 +120,7 @@ def test_a_host_leaves_through_any_of_its_processes_as_one_node() -> None:
     change = cluster.ask("/v1/cluster", at="n4/2")["change"]
     assert (change["leaving"], change["regrouping"]) == (["n4"], [])
     cluster.run(30)
-    assert texts(cluster, "n1")[before:] == ["n4 leaves the cluster.", "n4 has left the cluster."]
+    assert texts(cluster, "n1")[before:] == [
+        "n4 is leaving the cluster.",
+        "n4 has left the cluster.",
+    ]

@@ -64,13 +64,13 @@ def test_a_problem_that_gets_worse_is_not_called_over() -> None:
     world.kill("n2")
     world.run_for(20)
     assert "copies_missing" not in told(world, "n1")
-    assert not [text for text in texts if text.startswith("Over")]
+    assert not [text for text in texts if text.startswith("Resolved")]
     world.start("n2")
     world.run_for(20)
     world.start("n3")
     world.run_for(30)
-    few = [text for text in texts if "fewer than 3 copies" in text]
-    assert [text.startswith("Over") for text in few] == [False, True]
+    few = [text for text in texts if "fewer than 3 reachable replicas" in text]
+    assert [text.startswith("Resolved") for text in few] == [False, True]
 
 
 def test_a_wrong_clock_is_reported_by_all_nodes() -> None:

@@ -250,7 +250,7 @@ class MadeUpCluster:
                     "context": {},
                     "hint_for": [n for n in owners if n in self.away] if name in stand_ins else [],
                     "last_exchange": None if name in stand_ins else iso(self.began),
-                    **({"error": "gave no answer in time"} if name in self.away else {}),
+                    **({"error": "did not respond in time"} if name in self.away else {}),
                 }
                 for name in [*owners, *stand_ins]
             ],

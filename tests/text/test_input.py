@@ -63,21 +63,21 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
 @pytest.mark.parametrize(
     ("read", "text", "cause"),
     [
-        (read_size, "1,500 GB", "has two meanings; write 1500 or 1.5"),
+        (read_size, "1,500 GB", "is ambiguous; write 1500 or 1.5"),
         (read_size, "-5GB", "is negative"),
-        (read_size, "10MB/s", "is no size"),
-        (read_size, "${QUOTA}", "is a variable that nothing has replaced"),
+        (read_size, "10MB/s", "is not a size"),
+        (read_size, "${QUOTA}", "is an unexpanded variable"),
         (read_rate, "10Mb/s", "may mean bits or bytes; write 10Mbit/s or 10MB/s"),
         (read_duration, "30", "has no unit"),
         (read_duration, "1M", "may mean months"),
         (read_duration, "7M", "write 7min for minutes, or 210d"),
-        (read_duration, "P1M", "is no length of time"),
-        (read_duration, "1h30", "is no length of time"),
-        (read_days, "36h", "is no whole number of days; write 2d"),
-        (read_whole, "10.000", "has two meanings; write 10000 or 10"),
-        (read_whole, "2.5", "is no whole number"),
-        (read_number, "nan", "is no number"),
-        (split_key, "secret-alone", "is no key"),
+        (read_duration, "P1M", "is not a duration"),
+        (read_duration, "1h30", "is not a duration"),
+        (read_days, "36h", "is not a whole number of days; write 2d"),
+        (read_whole, "10.000", "is ambiguous; write 10000 or 10"),
+        (read_whole, "2.5", "is not a whole number"),
+        (read_number, "nan", "is not a number"),
+        (split_key, "secret-alone", "is not a key"),
     ],
 )
 def test_what_cannot_be_read_is_refused_with_its_cause(read, text, cause):
@@ -142,7 +142,7 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
 @pytest.mark.parametrize(
     ("body", "says"),
     [
-        (b'{"max_bytes": "1,500 GB"}', 'max_bytes: "1,500 GB" has two meanings'),
+        (b'{"max_bytes": "1,500 GB"}', 'max_bytes: "1,500 GB" is ambiguous'),
         (b'{"rules": [{"days": 1}, {"days": "0d"}]}', "rules[1].days cannot be 0. Give a whole"),
         (b'{"rules": [{"day": 1}]}', 'no field "rules[0].day". Did you mean days?'),
         (b'{"rules": [{}]}', "The field rules[0].days is missing."),
@@ -152,7 +152,7 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
         (b'{"n": 1 "force": true}', "lacks a comma"),
         ("{“n”: 1}".encode(), "has curly quotes"),
         (b"{'n': 1}", "has single quotes"),
-        (b'{"n": ${N}}', "has a variable that nothing has replaced"),
+        (b'{"n": ${N}}', "has an unexpanded variable"),
         (b'{"n": 1', "ends too early"),
         ('{\n"name": "größe"}'.encode("cp1252"), "is not UTF-8 in line 2"),
         (b'{"name": "\\ud800"}', "half of a character"),
@@ -177,7 +177,7 @@ def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
     ("text", "why"),
     [
         ("", "It is empty"),
-        ("$KEY", "a variable that nothing has replaced"),
+        ("$KEY", "an unexpanded variable"),
         ("'hidden'", "has quotes"),
         (f"Bearer {KEY_ID}.hidden", "the word Bearer"),
         (KEY_ID, "only the id"),
@@ -202,7 +202,7 @@ def test_an_end_is_a_moment_or_counts_from_now(text):
     [
         ("90", "has no unit"),
         ("2027-04-15", "no time zone"),
-        ("soon", "is no time"),
+        ("soon", "is not a time"),
         ("9999-12-31T23:00:00-12:00", "1970 to 9999"),
     ],
 )

@@ -63,12 +63,12 @@ def test_a_moment_is_read(text: str, utc: str, span_ms: int) -> None:
     ("text", "says"),
     [
         *(
-            (text, "is no time")
+            (text, "is not a time")
             for text in ("", "30", "2026", "25:00", "30 Feb", "1/2/2026", "-2h")
         ),
         ("3M", "may mean months"),
-        ("2026-03-29 02:30", "was left out"),
-        ("2026-10-25 02:30", r"came twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),
+        ("2026-03-29 02:30", "was skipped"),
+        ("2026-10-25 02:30", r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),
     ],
 )
 def test_a_text_that_is_not_one_moment_is_refused(text: str, says: str) -> None:

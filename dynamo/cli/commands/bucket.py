@@ -40,41 +40,44 @@ def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
             "max_bytes",
             type=SIZE.or_word("none"),
             metavar="SIZE",
-            help="Refuse more files when all together have this size, such as 100GB. "
-            "`none` removes the limit.",
+            help="Quota for the total size of all files, such as 100GB. `none` removes it.",
         ),
         click.option(
             "--public",
             type=click.Choice(["no", "read", "list"], case_sensitive=False),
-            help="Let everybody read the files, or also list them, without an access key.",
+            help="Allow anonymous clients to read the files (read), or to read and list them "
+            "(list).",
         ),
         click.option(
             "--quorum",
             type=click.Choice(["sloppy", "strict", DEFAULT], case_sensitive=False),
-            help="If an owner is away, may other nodes take its place?",
+            help="Whether fallback nodes may stand in for owners that are down (sloppy) or not "
+            "(strict).",
         ),
         click.option(
             "--conflicts",
             type=click.Choice(["siblings", "latest"], case_sensitive=False),
-            help="Of concurrent versions, keep all or only the newest.",
+            help="Keep concurrent writes as siblings, or let the last write win (latest).",
         ),
         click.option(
             "--w",
             type=COUNT.or_word("quorum", DEFAULT),
             metavar="COUNT",
-            help="Copies that must be on disk before a write succeeds, or `quorum`, or `default`.",
+            help="Write quorum: the number of replicas that must acknowledge a write, `quorum` "
+            "or `default`.",
         ),
         click.option(
             "--r",
             type=COUNT.or_word("quorum", DEFAULT),
             metavar="COUNT",
-            help="Copies that must answer a read, or `quorum`, or `default`.",
+            help="Read quorum: the number of replicas that must respond to a read, `quorum` or "
+            "`default`.",
         ),
         click.option(
             "--n",
             type=COUNT.or_word(DEFAULT),
             metavar="COUNT",
-            help="Copies of each file. `default` stands for the cluster's setting.",
+            help="Replication factor. `default` selects the cluster's setting.",
         ),
     ):
         verb = option(verb)
@@ -88,13 +91,14 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
             "--keep-old",
             type=RETENTION.or_word("always"),
             metavar="TIME",
-            help="Remove old versions so long after they were replaced or deleted, such as 30d. "
-            "`always` keeps them.",
+            help="Retention period of old versions after they are replaced or deleted, such as "
+            "30d. `always` keeps them.",
         ),
         click.option(
             "--versioning",
             type=click.Choice(["on", "off"], case_sensitive=False),
-            help="Keep the old version when a file is replaced or deleted. `off` removes none.",
+            help="Keep the old version when a file is replaced or deleted. `off` leaves existing "
+            "old versions in place.",
         ),
     ):
         verb = option(verb)
@@ -103,7 +107,7 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
-    """Make, change, show, delete, restore and list buckets."""
+    """Create, configure, delete, restore and list buckets."""
 
 
 @command.command("make")
@@ -113,12 +117,12 @@ def command() -> None:
 @codes.with_code
 @with_cluster
 def make(session: Session, name: str, **properties: Any) -> None:
-    """Make a bucket."""
+    """Create a bucket."""
     client, path = session.client(), _path(name)
     # A PUT would change a bucket that exists.
     if client.ask("GET", path, accept=(404,)).status != 404:
         raise Failure(
-            f"There is a bucket {printable(name)} already. `dynamo bucket set` changes it."
+            f"Bucket {printable(name)} already exists. Use `dynamo bucket set` to change it."
         )
     settings, code = _take_settings(properties), codes.take_code(properties)
     if settings.get("versioning") == "on":
@@ -126,9 +130,9 @@ def make(session: Session, name: str, **properties: Any) -> None:
     answer = client.ask("PUT", path, body=_given(properties))
     if settings:
         client.ask("PUT", f"{path}/settings", body=settings)
-    text = f"Bucket {printable(name)} is there."
+    text = f"Bucket {printable(name)} created."
     if code:
-        done = f"{text} It has no code, which `dynamo bucket set` can give it."
+        done = f"{text} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
         text = _with_code(text, codes.set_code(client, path, code, done))
     session.print_or_say(answer, text)
 
@@ -141,19 +145,19 @@ def make(session: Session, name: str, **properties: Any) -> None:
 @with_yes
 @with_cluster
 def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
-    """Change properties of a bucket. Those that are not given stay as they are."""
+    """Change bucket properties. Omitted properties keep their values."""
     settings, code = _take_settings(properties), codes.take_code(properties)
     client, path, given = session.client(), _path(name), _given(properties)
     if not (given or settings or code):
-        raise click.UsageError("Say what to change, such as --n 3.")
+        raise click.UsageError("Specify what to change, such as --n 3.")
     # Nodes of earlier releases give the default to each property that a request leaves out.
     now = client.ask("GET", path).json()
     kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
     if settings.get("versioning") == "on" and (kept | given)["conflicts"] != "latest":
         raise Failure(
-            "The bucket keeps both versions if two clients write a file at once. With versioning "
-            "the newest one counts, and of a file that has two now only the newest stays. If you "
-            "agree, add --conflicts latest."
+            "This bucket keeps concurrent writes as siblings. Versioning requires "
+            "last-write-wins, which discards all but the newest sibling of each file. To accept "
+            "this, add --conflicts latest."
         )
     if given.get("conflicts") == "latest" != now["conflicts"]:
         confirm_or_warn(
@@ -165,9 +169,9 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
         answer = client.ask("PUT", path, body=kept | given)
     if settings:
         answer = client.ask("PUT", f"{path}/settings", body=settings)
-    text = f"Bucket {printable(name)} is changed."
+    text = f"Bucket {printable(name)} updated."
     if code:
-        done = "All but the code is changed." if given or settings else ""
+        done = "All settings except erasure coding were updated." if given or settings else ""
         text = _with_code(text, answer := codes.set_code(client, path, code, done))
     elif "n" in given:  # Other copies change what a code survives.
         coded = client.ask("GET", f"{path}/code", accept=(403, 404))
@@ -184,7 +188,7 @@ def _with_code(text: str, code: NodeAnswer) -> str:
 @click.argument("name", type=STORED_PATH)
 @with_cluster
 def show(session: Session, name: str) -> None:
-    """Show the properties of a bucket, and what its files take and survive."""
+    """Show a bucket's properties, disk usage and fault tolerance."""
     client, path = session.client(), _path(name)
     answer = client.ask("GET", path)
     if session.as_json:
@@ -220,7 +224,7 @@ def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
 
 @command.command("rm")
 @click.argument("name", type=STORED_PATH)
-@click.option("--purge", is_flag=True, help="Free the data at once. This cannot be undone.")
+@click.option("--purge", is_flag=True, help="Free the data immediately. This cannot be undone.")
 @with_yes
 @with_cluster
 def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
@@ -332,7 +336,7 @@ def print_buckets(session: Session) -> None:
         return
     buckets = answer.json()["buckets"]
     if not buckets:
-        click.echo("There are no buckets. `dynamo bucket make NAME` makes one.", err=True)
+        click.echo("There are no buckets. Create one with `dynamo bucket make NAME`.", err=True)
         return
     is_exact = all(bucket.get("exact", True) for bucket in buckets)
     coded = {c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"}
@@ -348,11 +352,11 @@ def print_buckets(session: Session) -> None:
         )
         for bucket in buckets
     ]
-    head = ("BUCKET", "FILES", "SIZE", "COPIES", *["CODE"] * bool(coded), "CONFLICTS", "MADE")
+    head = ("BUCKET", "FILES", "SIZE", "REPLICAS", *["CODE"] * bool(coded), "CONFLICTS", "CREATED")
     print_table(head, rows, right="FILES SIZE")
     if not is_exact:
         click.echo(
-            "~ about, because a node is away or still counts, or the bucket has many versions"
+            "~ approximate: a node is down or still counting, or the bucket has many versions"
         )
 
 
@@ -374,7 +378,7 @@ def _about(bucket: Any, text: str) -> str:
 def _path(name: str, base: str = "/v1/buckets") -> str:
     name = name.removesuffix("/")
     if not name or "/" in name:
-        raise click.UsageError(f"{name!r} is not the name of a bucket. It must not have a slash.")
+        raise click.UsageError(f"{name!r} is not a valid bucket name. It must not contain a slash.")
     return f"{base}/{quoted(name)}"
 
 

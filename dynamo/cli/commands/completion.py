@@ -21,7 +21,7 @@ _NO_SPACE = """\
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def command(shell: str) -> None:
-    """Print a script that completes verbs, nodes, buckets and files.
+    """Print a shell completion script.
 
     \b
         eval "$(dynamo completion bash)"       in ~/.bashrc

@@ -31,7 +31,7 @@ FAILURES_MAX = 100
 @click.command()
 @click.argument("sources", nargs=-1, required=True, type=ANY_PATH, metavar="SOURCE...")
 @click.argument("target", type=ANY_PATH)
-@click.option("--recursive", "-r", "deep", is_flag=True, help="Also copy folders.")
+@click.option("--recursive", "-r", "deep", is_flag=True, help="Copy folders recursively.")
 @click.option("--version", metavar="ID", help="The sibling or old version to copy.")
 @with_yes
 @with_cluster
@@ -51,7 +51,7 @@ def command(
         dynamo cp -r ./pictures photos/2026    a folder
         pg_dump | dynamo cp - backups/db.sql   the standard input
 
-    BUCKET/KEY is a place in the store. Names without a slash, or with ./ or / in front, are on this
+    BUCKET/KEY is a path in the store. Names without a slash, or with ./ or / in front, are on this
     machine. If TARGET ends in a slash, the copies keep their names in that folder. Otherwise TARGET
     is the name of the copy. To copy files into an existing folder on this machine, you can leave
     out the slash. The command asks before it overwrites a file that has siblings.
@@ -172,7 +172,7 @@ class _Copy:
             click.echo(f"{printable(str(item.source))}: {failure.message}", err=True)
             if self._refused >= FAILURES_MAX:
                 raise Failure(
-                    f"{FAILURES_MAX} files could not be copied. The rest was not tried."
+                    f"{FAILURES_MAX} files could not be copied. The remaining files were skipped."
                 ) from None
             return
         with self._lock:
@@ -222,7 +222,7 @@ def receive(
             return
         except FileReplaced:
             sink.restart()
-    raise Failure("The file is replaced again and again while it is copied.")
+    raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
 def _is_stored_folder(session: Session, text: str) -> bool:

@@ -22,15 +22,15 @@ from dynamo.text.phrases import moment, printable
 @click.option(
     "--conf",
     type=click.Path(exists=True, dir_okay=False),
-    help=f"Also check this configuration of a node, its ports, disk and seeds. {DEFAULT_CONF} is "
-    "checked if it exists.",
+    help=f"Also check this node configuration file and its ports, disk and seeds. {DEFAULT_CONF} "
+    "is checked if it exists.",
 )
 @with_cluster
 def command(session: Session, conf: str | None) -> None:
-    """Say what is wrong, what that means, and what to do.
+    """Diagnose problems, explain their impact and suggest fixes.
 
-    It looks at the whole cluster and at this machine. The exit status is that of `dynamo status`.
-    With --json, it prints the problems that one node knows.
+    Use this for troubleshooting. It checks the whole cluster and this machine. The exit status is
+    the same as for `dynamo status`. With --json, it prints the problems reported by one node.
     """
     client, severities = session.client(), list[Mapping[str, Any]]()
     if session.as_json:
@@ -50,7 +50,7 @@ def command(session: Session, conf: str | None) -> None:
         for problem in problems:
             _print_problem(problem, session.timing.wall())
         if not problems:
-            click.echo(f"The cluster {printable(cluster['cluster'])} is well.")
+            click.echo(f"The cluster {printable(cluster['cluster'])} is healthy.")
         severities += problems
     except Failure as failure:
         # Nothing is known about the files, so the exit status only says why.

@@ -29,16 +29,16 @@ from dynamo.text.keys import join_key
 @click.option(
     "--ca",
     type=click.Path(exists=True, dir_okay=False),
-    help="The certificate authority of the cluster, which is secrets/ca.pem in a node's data "
-    "directory. It is not needed if this machine trusts the node's certificate anyway.",
+    help="The cluster's CA certificate: secrets/ca.pem in a node's data directory. Not needed if "
+    "this machine already trusts the node's certificate.",
 )
-@click.option("--forget", is_flag=True, help="Delete what is stored.")
+@click.option("--forget", is_flag=True, help="Delete the stored credentials.")
 @click.pass_context
 def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -> None:
-    """Store an access key or the admin token, so that each command uses it.
+    """Store an access key or the admin token for later commands.
 
-    URL is a node of the cluster. The key is taken from DYNAMO_KEY and the admin token from
-    DYNAMO_ADMIN_TOKEN. Without them, you are asked, or another program gives it as the standard
+    URL is any node of the cluster. The key is read from DYNAMO_KEY and the admin token from
+    DYNAMO_ADMIN_TOKEN. If neither is set, the command prompts for one or reads it from standard
     input.
     """
     session, stored = ctx.ensure_object(Session), read_login()
@@ -64,9 +64,9 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     given = given._replace(key=_mark_dots(session, given))
     login = Login(node, given.key or stored.key, given.admin_token or stored.admin_token, authority)
     if {before.key, before.admin_token} - {"", login.key, login.admin_token}:
-        click.echo(f"The former login for {before.node} is now in {set_login_aside()}.", err=True)
+        click.echo(f"The previous login for {before.node} is now in {set_login_aside()}.", err=True)
     store_login(login)
-    click.echo(f"Stored in {login_file()}. Each command now asks {node}.", err=True)
+    click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
 
 
 def _ask() -> str:
@@ -78,7 +78,7 @@ def _ask() -> str:
         return typed
     line = read_piped()
     if not line:
-        raise Failure("The standard input has no key. DYNAMO_KEY may have it too.", WRONG_USE)
+        raise Failure("The standard input has no key. Pipe one in, or set DYNAMO_KEY.", WRONG_USE)
     return line
 
 
@@ -111,5 +111,5 @@ def _check(session: Session, given: Login) -> None:
         if not only.has_credentials:
             continue
         if not only.credentials(given.node, path):
-            raise Failure(f"Others could read the secret on its way to {given.node}. Use https.")
+            raise Failure(f"The secret would be sent unencrypted to {given.node}. Use https.")
         NodeClient(NodeList(given.node, None), session.timing, only).ask("GET", path)

@@ -22,12 +22,12 @@ from dynamo.text.phrases import moment, printable, size, spoken_count
 
 @click.command()
 @click.argument("place", required=False, type=STORED_PATH, metavar="[BUCKET[/FOLDER/]]")
-@click.option("--recursive", "-r", "deep", is_flag=True, help="Also list what is in the folders.")
+@click.option("--recursive", "-r", "deep", is_flag=True, help="List folders recursively.")
 @with_cluster
 def command(session: Session, place: str | None, deep: bool) -> None:
-    """List the buckets, or the files in one.
+    """List buckets, or the files in a bucket.
 
-    With --json, each 1,000 files are a document on a line of its own.
+    With --json, each page of 1,000 files is printed as one line of JSON.
     """
     if place is None or place == SCHEME:
         print_buckets(session)

@@ -28,39 +28,48 @@ STUCK_POLLS = 20
 a member may restart meanwhile."""
 
 _force = click.option(
-    "--force", is_flag=True, help="Also with fewer nodes than copies, or too little room."
+    "--force",
+    is_flag=True,
+    help="Proceed even with fewer nodes than replicas, or too little free space.",
 )
 _member = click.argument("name", shell_complete=complete_member)
 
 
 @click.group()
 def command() -> None:
-    """Plan changes of the ring, take nodes out, and replace them.
+    """Plan rebalancing, and decommission, remove or replace nodes.
 
     To add a node, start it with the address of any member in `cluster.seeds`.
     """
 
 
 @command.command("plan")
-@click.option("--join", metavar="NAME", help="A new node.")
-@click.option("--leave", metavar="NAME", help="A node that works.", shell_complete=complete_member)
-@click.option("--remove", metavar="NAME", help="A dead node.", shell_complete=complete_member)
-@click.option("--weight", metavar="[NAME:]WEIGHT", help="The share of data of a node.")
+@click.option("--join", metavar="NAME", help="Plan adding this node.")
+@click.option(
+    "--leave",
+    metavar="NAME",
+    help="Plan decommissioning this running node.",
+    shell_complete=complete_member,
+)
+@click.option(
+    "--remove", metavar="NAME", help="Plan removing this dead node.", shell_complete=complete_member
+)
+@click.option("--weight", metavar="[NAME:]WEIGHT", help="A node's relative share of the data.")
 @click.option("--zone", metavar="[NAME:]ZONE", help="The zone of a node.")
 @with_cluster
 def plan(session: Session, **change: str | None) -> None:
-    """Say what a change would move, and how long it would take. Nothing is changed.
+    """Estimate how much data a ring change would move, and for how long.
 
-    Give one change. Beside --join, the zone and weight are those of the new node.
+    This is a dry run. Specify one change. With --join, --zone and --weight describe the new node.
     """
     given = {name: value for name, value in change.items() if value is not None}
     if not given:
-        raise click.UsageError("Say which change to plan, such as --join n4.")
+        raise click.UsageError("Specify which change to plan, such as --join n4.")
     for option in ("weight", "zone"):
         if "join" not in given and ":" not in given.get(option, ":"):
             raise click.UsageError(
-                f"Say which node gets that {option}, as in --{option} n2:{given[option]}. Only "
-                "beside --join is no name needed."
+                f"Specify which node gets that {option}, as in --{option} n2:{given[option]}. The "
+                "name can be omitted only with --join."
             )
     if "weight" in given:
         name, colon, weight = given["weight"].rpartition(":")
@@ -75,7 +84,10 @@ def plan(session: Session, **change: str | None) -> None:
     kind = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in given)
     click.echo(_plan_text(kind, given[kind], answer.json()))
     if answer.json()["why_not"]:
-        click.echo(f"It would be refused now: {_in_words_of_command(answer.json()['why_not'])}")
+        click.echo(
+            "This change would currently be rejected: "
+            f"{_in_words_of_command(answer.json()['why_not'])}"
+        )
 
 
 @command.command("leave")
@@ -84,7 +96,7 @@ def plan(session: Session, **change: str | None) -> None:
 @with_yes
 @with_cluster
 def leave(session: Session, name: str, force: bool, yes: bool) -> None:
-    """Take a node out that works. It hands its data over, leaves the ring, and stops."""
+    """Decommission a running node. It transfers its data, leaves the ring and stops."""
     client = session.client()
     member = _find(client, name)
     _confirm_plan(client, "leave", name, force, yes)
@@ -99,11 +111,15 @@ def leave(session: Session, name: str, force: bool, yes: bool) -> None:
 @command.command("remove")
 @_member
 @_force
-@click.option("--accept-loss", is_flag=True, help="Also if it may have the last copy of files.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Proceed even if the node may hold the last replica of some files.",
+)
 @with_yes
 @with_cluster
 def remove(session: Session, name: str, force: bool, accept_loss: bool, yes: bool) -> None:
-    """Take a node out that is gone for good. Its copies are made anew on other nodes."""
+    """Remove a permanently failed node. Its data is re-replicated to other nodes."""
     client = session.client()
     _find(client, name)
     made = _confirm_plan(client, "remove", name, force, yes, accept_loss=accept_loss)
@@ -121,18 +137,18 @@ def remove(session: Session, name: str, force: bool, accept_loss: bool, yes: boo
 @_member
 @with_cluster
 def cancel(session: Session, name: str) -> None:
-    """Let a node stay that is about to leave."""
+    """Cancel the decommissioning of a node."""
     member = _find(session.client(), name)
     pinned = session.client_of(member["api"])
     answer = pinned.ask("POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False)
-    session.print_or_say(answer, f"{printable(name)} stays.")
+    session.print_or_say(answer, f"{printable(name)} stays in the ring.")
 
 
 @command.command("replace")
 @_member
 @with_cluster
 def replace(session: Session, name: str) -> None:
-    """Say how to replace a node that is gone for good by an empty one."""
+    """Print the steps to replace a permanently failed node."""
     client = session.client()
     answer = client.cluster()
     member, cluster = _find(client, name), answer.json()
@@ -140,9 +156,7 @@ def replace(session: Session, name: str) -> None:
         session.print_answer(answer)
         return
     if member["liveness"] in ("alive", "suspect"):
-        raise Failure(
-            f"{printable(name)} is up. Stop it first if another machine should take its place."
-        )
+        raise Failure(f"{printable(name)} is up. Stop it first if you want to replace it.")
     made = client.ask("GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503))
     for warning in _warnings(made.json()) if made.status == 200 else ():
         click.echo(f"{printable(warning)}\n")
@@ -166,11 +180,11 @@ def _print_replacement(name: str, member: Json, cluster: Json) -> None:
     click.echo(
         f"""\
 An empty node of the same name takes the place of {printable(name)}. It gets its data from the
-others, about {size(member["bytes"])}. Files of which no other node has a copy are lost
+others, about {size(member["bytes"])}. Files of which no other node has a replica are lost
 then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
 machine instead.
 
-If you have made the cluster with `dynamo init`, run `dynamo invite` on another node. It prints a
+If you created the cluster with `dynamo init`, run `dynamo invite` on another node. It prints a
 command for the new machine. Add this to it:
 
     {options}
@@ -186,7 +200,7 @@ secret on one of them. Then run this on the new machine:
 
     twistd -n dynamo --conf node.yaml
 
-`dynamo wait` ends when the node has everything."""
+`dynamo wait` returns when the node has recovered its data."""
     )
 
 
@@ -217,11 +231,13 @@ def _confirm_plan(
         raise Failure(_in_words_of_command(made["why_not"]))
     click.echo(_plan_text(kind, name, made), err=True)
     if kind == "leave" and not (force or made.get("fragments_fit", True)):
-        raise Failure("The coded files would not fit. Add a node or a disk first, or use --force.")
+        raise Failure(
+            "The erasure-coded files would not fit. Add a node or a disk first, or use --force."
+        )
     if made.get("loss") and not accept_loss:
         raise Failure(
             f"{printable(name)} was not removed. Try to start it again first. Only if its disks "
-            "are lost for good, use --accept-loss."
+            "are permanently lost, use --accept-loss."
         )
     confirm(f"{kind.capitalize()} {printable(name)}?", yes)
     return made
@@ -244,26 +260,26 @@ def _moves_text(kind: str, name: str, made: Json) -> str:
     targets = sorted({move["to"] for move in made["moves"]})
     if made.get("fragment_bytes"):
         fragments = size(made["fragment_bytes"])
-        return f"{moved} move in about {seconds}, {fragments} of them as fragments."
+        return f"{moved} will move in about {seconds}, {fragments} of them as fragments."
     if not targets:
         return "No data has to move."
     if kind == "join":
         nodes = spoken_count(len(sources), "node")
-        return f"{printable(name)} takes {moved} from {nodes} in about {seconds}."
+        return f"{printable(name)} receives {moved} from {nodes} in about {seconds}."
     if kind in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
         return f"{names(targets)} {verb} over {moved} in about {seconds}."
-    return f"{moved} move in about {seconds}."
+    return f"{moved} will move in about {seconds}."
 
 
 def _copies_text(kind: str, name: str, made: Json) -> str:
     if not made["lowest_copies"]:
-        lost = f" What only {printable(name)} has will be lost." if kind == "remove" else ""
-        return f"Some files have no complete copy on the nodes that are up now.{lost}"
-    copies = spoken_count(made["lowest_copies"], "copy", "copies")
+        lost = f" Data stored only on {printable(name)} will be lost." if kind == "remove" else ""
+        return f"Some files have no complete replica on the nodes that are up now.{lost}"
+    copies = spoken_count(made["lowest_copies"], "replica")
     if made.get("notes") or made.get("warnings"):
-        return f"Files that are not coded never have fewer than {copies}."
-    return f"Never fewer than {copies}. Clients notice nothing."
+        return f"Replicated files never have fewer than {copies}."
+    return f"Files never have fewer than {copies}. Clients are not affected."
 
 
 def _in_words_of_command(why: str) -> str:
@@ -287,8 +303,8 @@ def _follow(session: Session, name: str, advice: str) -> None:
                 if stuck >= STUCK_POLLS:
                     why = "\n".join(map(printable, change["waits_for"]))
                     raise Failure(
-                        f"{printable(name)} is not out of the ring yet. The change waits, and goes "
-                        f"on by itself when it can.\n{why}",
+                        f"{printable(name)} has not left the ring yet. The change is blocked and "
+                        f"will resume automatically.\n{why}",
                         WARN,
                     )
                 left = change["partitions_left"]
@@ -296,8 +312,8 @@ def _follow(session: Session, name: str, advice: str) -> None:
                 bar.show(change_text(change), done=most - left, total=most or None)
                 session.timing.sleep(POLL_S)
     except KeyboardInterrupt:
-        click.echo(f"The change goes on by itself. {advice}", err=True)
+        click.echo(f"The change continues in the background. {advice}", err=True)
         raise
-    click.echo(f"{printable(name)} is out of the ring.", err=True)
+    click.echo(f"{printable(name)} has left the ring.", err=True)
     if fragments := unfinished_fragments(ask_codes(client), with_reason=False):
-        click.echo(f"{printable(fragments)} `dynamo wait` ends when that is done.", err=True)
+        click.echo(f"{printable(fragments)} `dynamo wait` returns when that is done.", err=True)

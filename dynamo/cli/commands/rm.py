@@ -34,7 +34,7 @@ COUNTED_MAX = 10_000
 
 @click.command()
 @click.argument("places", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
-@click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders, too.")
+@click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders recursively.")
 @click.option("--dry-run", is_flag=True, help="List the files, and delete nothing.")
 @with_yes
 @with_cluster
@@ -104,7 +104,7 @@ def _print_files(session: Session, client: NodeClient, places: list[StoredPath])
 
 def _folder_refused(place: StoredPath) -> Failure:
     """Return the error for a folder or bucket that is deleted without `--recursive`."""
-    advice = "Add -r to delete all that is in it."
+    advice = "Add -r to delete it recursively."
     if not place.key:
         advice = f"{advice} `dynamo bucket rm` deletes the bucket itself."
     return Failure(f"{place} is a folder. {advice}", WRONG_USE)

@@ -33,24 +33,26 @@ from dynamo.text.phrases import MISSING, latency, names, number, printable, spok
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""
 
-HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "HINTS", "VERSION")
+HEAD = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
 TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
 @click.command()
-@click.option("--all", "everybody", is_flag=True, help="List all nodes, mirrors and codes.")
-@click.option("--processes", is_flag=True, help="List all nodes, and below each its processes.")
+@click.option(
+    "--all", "everybody", is_flag=True, help="List all nodes, mirrors and erasure-coded buckets."
+)
+@click.option("--processes", is_flag=True, help="List all nodes with their processes.")
 @with_cluster
 def command(session: Session, everybody: bool, processes: bool) -> None:
-    """Say if the cluster is well, who is in it, and how much room it has.
+    """Show cluster health, members and capacity.
 
-    COPIES counts the files of which a node has a copy. HINTS counts the writes that it keeps for
-    nodes that are away. PING is the time in which it answers the node that was asked, SYNC that in
-    which its disk makes a write durable, and P99 that in which it answers 99 of 100 requests.
+    REPLICAS is the number of files stored on a node. HINTS is the number of writes that it holds
+    for nodes that are down. PING is its round-trip time from the queried node, SYNC its disk sync
+    latency, and P99 its p99 request latency.
 
-    Further tables have the buckets that are sent to webhooks or mirrors, and those with a code.
-    The exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read
-    or written, or may be lost.
+    Further tables list the buckets with webhooks, mirrors or erasure coding. The exit status is 0
+    if the cluster is healthy, 10 if it needs attention, and 11 if files cannot be read or written,
+    or may be lost.
     """
     client = session.client()
     answer = client.cluster()
@@ -63,7 +65,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     serious = [problem for problem in problems if problem["severity"] in STYLES]
     worst = serious[0] if serious else None
     caveats = (printable(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
-    news = next(caveats, "All is well.")
+    news = next(caveats, "Healthy.")
     if worst is not None:
         news = click.style(printable(worst["says"]), fg=STYLES[worst["severity"]])
     click.echo(f"{printable(cluster['cluster'])}: {news}")
@@ -92,7 +94,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     more = len(problems) - (worst is not None)
     if more:
         click.echo(
-            f"`dynamo doctor` has {f'{more} more' if worst else spoken_count(more, 'note')}."
+            f"`dynamo doctor` shows {f'{more} more' if worst else spoken_count(more, 'notice')}."
         )
     click.get_current_context().exit(exit_status(problems))
 
@@ -108,13 +110,13 @@ def _print_nodes(
     `slow` the states of those that are slow, or whose only disk fails."""
     states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
     states |= {name: state for name, state in slow.items() if name not in away}
-    well = [member for member in members if states[member["name"]] == "well"]
+    well = [member for member in members if states[member["name"]] == "healthy"]
     # The times of a slow node say little without those of the others.
     hidden = not everybody and (len(well) > ROWS_MAX or (len(well) < len(members) and not slow))
     has_processes, rows = any("processes" in member for member in members), []
     times = TIMES if any("round_trip" in member for member in members) else {}
     for member in members:
-        if not hidden or states[member["name"]] != "well":
+        if not hidden or states[member["name"]] != "healthy":
             count = (str(len(processes_of(member))),) * has_processes
             rows.append(_row(member, states[member["name"]]) + count + _times(member, times))
         for process in processes_of(member) if in_parts and "processes" in member else ():
@@ -123,10 +125,10 @@ def _print_nodes(
             rows.append((*_row(part, state_of(process)), "", *_times(process, times)))
     if rows:
         head = HEAD + ("PROCESSES",) * has_processes + tuple(times)
-        print_table(head, rows, right="DISK COPIES HINTS PING SYNC P99 PROCESSES")
+        print_table(head, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
     if hidden and well:
         verb = "is" if len(well) == 1 else "are"
-        print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
+        print_text(f"{names([m['name'] for m in well])} {verb} healthy (--all lists all nodes)")
 
 
 def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
@@ -135,7 +137,9 @@ def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
     shown = [d for d in disks if everybody or len(disks) <= ROWS_MAX or d[1]["state"] != "well"]
     print_disks(shown)
     if hidden := len(disks) - len(shown):
-        print_text(f"{spoken_count(hidden, 'disk is', 'disks are')} well (--all lists all disks)")
+        print_text(
+            f"{spoken_count(hidden, 'disk is', 'disks are')} healthy (--all lists all disks)"
+        )
 
 
 def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:

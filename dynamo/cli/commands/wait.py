@@ -23,15 +23,15 @@ NEWS_S = 10.0
     default=3600.0,
     show_default=True,
     metavar="SECONDS",
-    help="Give up after this time.",
+    help="Maximum time to wait.",
 )
 @with_cluster
 def command(session: Session, timeout: float) -> None:
-    """Wait until all nodes are well.
+    """Wait until the cluster is healthy.
 
-    All members are then up, no node keeps writes for another one, the ring does not change, and
-    every partition has all its replicas and fragments. Use it after each node when you restart or
-    replace one after the other, as for an upgrade.
+    The command returns when all members are up, no hints are pending, no ring change is in
+    progress, and every partition has all its replicas and fragments. Run it after each node of a
+    rolling restart or rolling upgrade.
     """
     timing, session.nodes.is_quiet = session.timing, True
     began = timing.now()
@@ -43,7 +43,7 @@ def command(session: Session, timeout: float) -> None:
             if answer is not None and not waits_for:
                 break
             if now - began >= timeout:
-                raise Failure(f"Not all is well after {span(now - began)}. {waits_for}")
+                raise Failure(f"The cluster is not healthy after {span(now - began)}. {waits_for}")
             bar.show(waits_for)
             if not bar.visible and waits_for != shown and now - told_at >= NEWS_S:
                 shown, told_at = waits_for, now

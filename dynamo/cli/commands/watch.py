@@ -26,9 +26,9 @@ KNOWN_MAX = 1000
 @click.command()
 @with_cluster
 def command(session: Session) -> None:
-    """Print what happens to the cluster, until you press Ctrl-C.
+    """Print cluster events until you press Ctrl-C.
 
-    It begins with the last few events. With --json, each event is a document on a line of its own.
+    The output starts with the most recent events. With --json, each event is one line of JSON.
     """
     client, known = session.client(SILENCE_S), deque[bytes](maxlen=KNOWN_MAX)
     past = PAST

@@ -22,7 +22,7 @@ Json = Mapping[str, Any]
 @click.argument("file", type=STORED_PATH, metavar="BUCKET/KEY")
 @with_cluster
 def command(session: Session, file: str) -> None:
-    """Show where the copies or fragments of a file are at this moment."""
+    """Show which nodes hold the replicas or fragments of a file."""
     place, client = read_file_path(file), session.client()
     answer = client.ask("GET", f"/v1/ring/{quoted(place.bucket)}/{quoted(place.key)}")
     found = answer.json()
@@ -34,8 +34,8 @@ def command(session: Session, file: str) -> None:
         silent = [replica["name"] for replica in replicas if replica.get("error")]
         if silent and not deleted:
             raise Failure(
-                f"No node that answers has {place}. It may be on {names(silent)}, which "
-                f"{'does' if len(silent) == 1 else 'do'} not answer.",
+                f"No reachable node has {place}. It may be on {names(silent)}, which "
+                f"{'does' if len(silent) == 1 else 'do'} not respond.",
                 TRY_LATER,
             )
         raise Failure(f"{place} was deleted." if deleted else f"There is no {place}.", NOT_THERE)
@@ -43,8 +43,8 @@ def command(session: Session, file: str) -> None:
         _print_placement(session, place.bucket, place.key, found)
     if found.get("state") == "lost":
         raise Failure(
-            f"{place} is lost: too few intact replicas or fragments are left. "
-            "`dynamo doctor` has the remedies.",
+            f"{place} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
+            "for recovery steps.",
             BAD,
         )
 
@@ -72,14 +72,14 @@ def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
         replica = by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
         state, about = _describe(replica, newest, now)
         if state == "has it" and is_coded and name not in with_copy:
-            state = "has its record"
+            state = "metadata only"
         elif name in found.get("damaged", ()):
             state = "damaged"
         kept = [other["name"] for other in replicas if name in other["hint_for"]]
         if kept:
-            about = f"{names(kept)} {'keeps' if len(kept) == 1 else 'keep'} its copy meanwhile"
+            about = f"{names(kept)} {'keeps' if len(kept) == 1 else 'keep'} a hint for it"
         rows.append((str(number) if name in owners else "+", name, state, about))
-    print_table(("COPY", "NODE", "STATE", "FILE"), rows)
+    print_table(("REPLICA", "NODE", "STATE", "FILE"), rows)
 
 
 def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
@@ -87,14 +87,14 @@ def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
     versions: Sequence[Json] = replica["versions"]
     if not versions:
         if replica["liveness"] in ("dead", "left"):
-            return "is away", ""
+            return "down", ""
         why = replica.get("error")
-        return ("does not say", why) if why else ("has nothing yet", "")
+        return ("unknown", why) if why else ("missing", "")
     written = moment(versions[0]["modified"], now, with_seconds=True)
     about = f"{size(versions[0]['size'])}  {written}"
     if len(versions) > 1:
-        return f"has {spoken_count(len(versions), 'version')}", about
-    return "has it" if versions[0]["modified"] >= newest else "has an older one", about
+        return f"has {spoken_count(len(versions), 'sibling')}", about
+    return "has it" if versions[0]["modified"] >= newest else "stale", about
 
 
 def _newest(replica: Json) -> str:

@@ -51,7 +51,7 @@ class StreamSink:
     def restart(self) -> None:
         if self._began:
             raise Failure(
-                "The file was replaced while it was copied. What came so far is of no use."
+                "The file was overwritten during the copy. Discard the output and try again."
             )
 
     def finish(self) -> None:
@@ -73,7 +73,7 @@ class TargetFolder:
             self._handle = os.open(path or ".", _FOLDER)
         except OSError as error:
             raise Failure(
-                f"The folder {printable(path)} cannot be used: {error.strerror}."
+                f"The directory {printable(path)} cannot be used: {error.strerror}."
             ) from None
 
     def __enter__(self) -> TargetFolder:
@@ -94,7 +94,7 @@ class TargetFolder:
         *folders, last = name.split("/")
         if any(part in ("", ".", "..") for part in (*folders, last)):
             raise Failure(
-                "This name cannot be used on a disk. Copy the file alone, to another name."
+                "This name is not a valid local path. Copy the file separately under another name."
             )
         handle = os.dup(self._handle)
         try:
@@ -194,6 +194,6 @@ def _writing() -> Iterator[None]:
 
 def _failure(error: OSError) -> Failure:
     if error.errno in _CLASH:
-        return Failure("A file, a folder or a link with a part of this name is in the way.")
+        return Failure("An existing file, directory or symbolic link conflicts with this path.")
     ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
     return Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all)

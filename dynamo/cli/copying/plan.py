@@ -47,7 +47,7 @@ def read_place(text: str) -> Place:
     Without a slash, or with `/`, `./`, `../` or `~/` at its beginning, it is on this machine.
     """
     if not text:
-        raise Failure("A name is empty. Is a variable of the shell not set?", WRONG_USE)
+        raise Failure("A path is empty. Is a shell variable not set?", WRONG_USE)
     if "/" not in text or text.startswith(("/", "./", "../", "~/")):
         return text
     return read_path(text)
@@ -62,7 +62,7 @@ class CopyPlan:
         self._client, self._sources, self._target, self._deep = client, sources, target, deep
         if isinstance(target, str) and any(isinstance(source, str) for source in sources):
             raise Failure(
-                "Both places are on this machine. One in the store has a slash, such as photos/.",
+                "Both paths are local. A path in the store contains a slash, such as photos/.",
                 WRONG_USE,
             )
         self._folders = [self._is_folder(source) for source in sources]
@@ -73,7 +73,7 @@ class CopyPlan:
             )
         if self._into and "-" in sources:
             raise Failure(
-                f"The standard input has no name. Write one after {printable(str(target))}.",
+                f"The standard input has no name. Add a file name after {printable(str(target))}.",
                 WRONG_USE,
             )
         self._require_own_names()
@@ -112,7 +112,9 @@ class CopyPlan:
                 yield from self._local_items(source, name, is_folder)
             elif is_folder:
                 if not source.is_folder and find_file(client or self._client, source) is not None:
-                    fault = "A folder has the same name. Copy the file alone, to another name."
+                    fault = (
+                        "A folder has the same name. Copy the file separately under another name."
+                    )
                     yield CopyItem(source, self._within(name), None, fault)
                 yield from self._stored_items(client or self._client, source.as_folder(), name)
             else:
@@ -208,7 +210,7 @@ class CopyPlan:
 
 def folder_refused(source: Place) -> Failure:
     """Return the error for a folder that is copied without `--recursive`."""
-    text = f"{printable(str(source))} is a folder. Add -r to copy all that is in it."
+    text = f"{printable(str(source))} is a folder. Add -r to copy it recursively."
     return Failure(text, WRONG_USE)
 
 
@@ -240,12 +242,12 @@ def _walk(folder: str) -> Iterator[tuple[str, int | None, str]]:
                 if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
                 elif entry.is_dir():
-                    yield entry.path, None, "Links to folders are not followed."
+                    yield entry.path, None, "Symbolic links to directories are not followed."
                 elif entry.is_file():
                     yield entry.path, entry.stat().st_size, ""
                 elif entry.is_symlink() and not os.path.exists(entry.path):
-                    yield entry.path, None, "This link leads nowhere."
+                    yield entry.path, None, "This symbolic link is broken."
                 else:
-                    yield entry.path, None, "This is not a file."
+                    yield entry.path, None, "This is not a regular file."
             except OSError as error:
                 yield entry.path, None, f"It cannot be read: {error.strerror}."

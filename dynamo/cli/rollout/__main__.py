@@ -25,7 +25,7 @@ ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 @click.argument("phase", type=click.Choice(["pre", "post"]))
 @click.option("--conf", required=True, help="The configuration file of the image.")
 @click.option("--name", required=True, help="The name of the StatefulSet.")
-@click.option("--domain", required=True, help="What follows a pod's name in its host name.")
+@click.option("--domain", required=True, help="The DNS suffix of the pods' host names.")
 @click.option("--nodes", required=True, type=int, help="The number of nodes after the upgrade.")
 def command(phase: str, conf: str, name: str, domain: str, nodes: int) -> None:
     """Check an upgrade before it changes anything (pre), or replace the pods (post)."""

@@ -42,7 +42,7 @@ class StatefulSet(NamedTuple):
         if found is None:
             return []
         if found["status"].get("observedGeneration", 0) < found["metadata"]["generation"]:
-            raise Failure("Kubernetes has not yet looked at the new settings.", TRY_LATER)
+            raise Failure("Kubernetes has not yet observed the new settings.", TRY_LATER)
         names = (f"{self.name}-{number}" for number in range(found["spec"]["replicas"]))
         return [self._pod(name, found["status"]["updateRevision"]) for name in names]
 
@@ -99,7 +99,7 @@ class StatefulSet(NamedTuple):
             answer = read_all(connection.getresponse())
             told = json.loads(answer.body)
         except (OSError, HTTPException, ValueError) as error:
-            raise Failure(f"The API of Kubernetes does not answer ({error}).", TRY_LATER) from None
+            raise Failure(f"The Kubernetes API is not responding ({error}).", TRY_LATER) from None
         finally:
             connection.close()
         if answer.status < 300 or answer.status == 404:
@@ -107,8 +107,9 @@ class StatefulSet(NamedTuple):
         why = printable(str(told.get("message", answer.status))).removesuffix(".")
         if answer.status in (401, 403):
             raise Failure(
-                f"Kubernetes refuses this job ({why}). Helm takes its rights away when it stops "
-                "waiting. To go on, run `helm upgrade` again, with a longer --timeout.",
+                f"Kubernetes denied this job's request ({why}). Helm revokes the job's "
+                "permissions when it times out. To continue, run `helm upgrade` again, with a "
+                "longer --timeout.",
                 NOT_ALLOWED,
             )
-        raise Failure(f"Kubernetes says: {why}.", TRY_LATER)
+        raise Failure(f"Kubernetes reports: {why}.", TRY_LATER)

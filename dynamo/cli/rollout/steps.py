@@ -79,33 +79,33 @@ class Rollout:
                 self._refuse_to_stop_members(pods, nodes)
             self._set.drop_rolling_update()
 
-        self._retry(check, CHECK_S, "The upgrade does not begin, and nothing was changed.")
+        self._retry(check, CHECK_S, "The upgrade was not started, and nothing was changed.")
 
     def replace_pods(self) -> None:
         """Replace all outdated pods, and return when all nodes are well after the last."""
         gives_up = (
-            f"The upgrade has waited for {span(PATIENCE_S)}, and stops no further node. Old and "
-            "new nodes work together. When `dynamo wait` succeeds, run `helm upgrade` again."
+            f"The upgrade timed out after {span(PATIENCE_S)}, and will stop no more nodes. Old "
+            "and new nodes work together. When `dynamo wait` succeeds, run `helm upgrade` again."
         )
         while self._retry(self._replace_next, PATIENCE_S, gives_up):
             self._has_replaced = True
             self._delivered.clear()
-        click.echo("All nodes are well." if self._has_replaced else "No pod has to be replaced.")
+        click.echo("All nodes are healthy." if self._has_replaced else "No pod has to be replaced.")
 
     def _refuse_to_stop_members(self, pods: Sequence[Pod], nodes: int) -> None:
         view = self._look(pods)
         if view.members is None:
             raise Failure(
-                f"Going from {len(pods)} nodes to {nodes} needs a node that says who has left the "
-                f"ring. {view.waits_for}",
+                f"Scaling from {len(pods)} nodes to {nodes} needs a reachable node to confirm "
+                f"which nodes have left the ring. {view.waits_for}",
                 TRY_LATER,
             )
         members = {member["name"] for member in view.members if belongs(member)}
         if needed := [pod.name for pod in pods[nodes:] if pod.name in members]:
             raise Failure(
-                f"With nodes={nodes} this upgrade would stop {names(needed)} for good, while the "
-                f"ring has files there. Nothing was changed. Give --set nodes={len(pods)}, or "
-                f"first run `dynamo ring leave {needed[-1]}`."
+                f"With nodes={nodes} this upgrade would stop {names(needed)} permanently, "
+                "although the ring still stores files there. Nothing was changed. Pass --set "
+                f"nodes={len(pods)}, or first run `dynamo ring leave {needed[-1]}`."
             )
 
     def _replace_next(self) -> bool:
@@ -132,8 +132,9 @@ class Rollout:
                 if failure.exit_code != NOT_ALLOWED:
                     raise
                 why = (
-                    "No node takes the admin-token of the Secret. If that is new, run `dynamo "
-                    "wait` in a pod, and then delete that pod. The upgrade goes on from there."
+                    "No node accepts the admin-token of the Secret. If the token is new, run "
+                    "`dynamo wait` in a pod, and then delete that pod. The upgrade then "
+                    "continues."
                 )
                 continue
             if answer is not None:

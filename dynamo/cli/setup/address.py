@@ -44,17 +44,19 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     own = [routed] if routed else list(_interface_addresses())
     if not own:
         click.echo(
-            f"This machine has no network address, so it takes {LOOPBACK}, which only its own "
-            "programs reach.",
+            f"This machine has no network address, so the node uses {LOOPBACK}, which only local "
+            "programs can reach.",
             err=True,
         )
         return LOOPBACK
     if not routed:
-        click.echo(f"This machine has no default route. It has {', '.join(own)}.", err=True)
+        click.echo(
+            f"This machine has no default route. Its addresses are {', '.join(own)}.", err=True
+        )
     if len(own) > 1 and sys.stdin.isatty():
         asked = "At which address do other machines reach it?"
         return check_address(click.prompt(asked, own[0], prompt_suffix=" ", err=True))
-    click.echo(f"The node takes the address {own[0]}. --address gives it another one.", err=True)
+    click.echo(f"The node uses the address {own[0]}. Override it with --address.", err=True)
     return own[0]
 
 

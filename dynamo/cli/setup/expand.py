@@ -37,20 +37,24 @@ KEYS_S = 30.0
 @click.option(
     "--address",
     metavar="HOST",
-    help="The address at which others reach this machine. By default, `dynamo` finds it out.",
+    help="The address at which other machines reach this one. Detected automatically by default.",
 )
 @click.option(
-    "--conf", "confs", multiple=True, metavar="FILE", help=f"{CONF_HELP} Give one for each node."
+    "--conf",
+    "confs",
+    multiple=True,
+    metavar="FILE",
+    help=f"{CONF_HELP} Repeat the option for each local node.",
 )
 @with_yes
 @click.pass_context
 def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes: bool) -> None:
     """Open the store to other machines, with a secret, TLS and keys.
 
-    This is for a store that began with --address 127.0.0.1, or without a secret. All files stay,
-    encrypted ones too. From then on, clients need an access key. The command changes the
-    configuration, lets the running node start again, and prints the first key and the command for
-    the next machine. Run it as the user of the node, or as root.
+    Use this for a store that was created with --address 127.0.0.1, or without a secret. All files
+    are kept, including encrypted ones. Afterwards, clients need an access key. The command updates
+    the configuration, restarts the running node, and prints the first key and the join command for
+    the next machine. Run it as the node's user or as root.
     """
     session, paths = ctx.ensure_object(Session), confs or (find_conf(),)
     environ = {name: value for name, value in os.environ.items() if name != SECRET}
@@ -60,8 +64,9 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     others = _other_members(session, configs) if configs[0].cluster.accepts_open else []
     if others and not given:
         confirm(
-            f"The cluster also has {names(others)}. Each needs a command that follows. Until then, "
-            "nodes with the secret do not talk to those without, and some requests fail. Go on?",
+            f"The cluster also has {names(others)}. You must run the command printed next on each "
+            "of them. Until then, nodes with the secret cannot communicate with those without, "
+            "and some requests fail. Continue?",
             yes,
         )
     changed = _change(configs, host, secret)
@@ -90,8 +95,8 @@ def _choose_secret(configs: Sequence[Config], given: str) -> str:
     accepted = [secret for config in configs for secret in config.cluster.secrets]
     if any(map(is_weak, (*found, *accepted))):
         raise Failure(
-            "A stranger could guess the secret of this cluster, so nothing was changed. Replace it "
-            'first. "Changing secrets" in docs/guides/security.md says how.'
+            "An attacker could guess the secret of this cluster, so nothing was changed. Replace "
+            'it first. "Changing secrets" in docs/guides/security.md explains how.'
         )
     return found.pop() if found else new_secret(os.urandom)
 
@@ -134,7 +139,7 @@ def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
         for config, values in zip(configs, planned, strict=True):
             kept = store_expansion(config, values, secret)
             if kept is not None:
-                click.echo(f"{config.file} is changed. The former file is {kept}.", err=True)
+                click.echo(f"{config.file} was updated. The previous version is {kept}.", err=True)
             changed.append(kept is not None or config.cluster.accepts_open)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem)))) from None
@@ -156,21 +161,21 @@ def _restart(session: Session, config: Config) -> bool:
         config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
     ]
     if not ask_seeds([*here, config.advertise.cluster], cluster.name).is_running:
-        click.echo(f"{name} does not run. Start it as usual, or with:\n    {start}", err=True)
+        click.echo(f"{name} is not running. Start it as usual, or with:\n    {start}", err=True)
         return False
     with suppress(OSError):
         restart_request.request_restart(folder)
         if _wait(session, lambda: not restart_request.is_restart_requested(folder), NOTICE_S):
-            click.echo(f"{name} starts again.", err=True)
+            click.echo(f"{name} is restarting.", err=True)
             trusted = authority(cluster.secrets[0], cluster.name)
             if cluster.tls.cert or _wait(session, lambda: is_certified_by(here, trusted), START_S):
                 return True
             raise Failure(
-                f"{name} does not answer with its secret. Its log says why. Its DYNAMO_ variables "
-                f"come before the file. If it has ended, this starts it:\n    {start}"
+                f"{name} is not responding with the cluster secret. Check its log. Its DYNAMO_ "
+                f"variables override the file. If it has exited, start it with:\n    {start}"
             )
     restart_request.take_restart_request(folder)
-    click.echo(f"{name} still has its former settings. Stop it, and start it again.", err=True)
+    click.echo(f"{name} still uses its previous settings. Restart it.", err=True)
     return False
 
 
@@ -205,14 +210,15 @@ def _tell(configs: Sequence[Config]) -> None:
     config = configs[0]
     prepared = Preparation(config, () if config.tls.cert else config.cluster.secrets)
     if found := _credentials(configs):
-        click.echo("Clients need a key. This command logs `dynamo` in:", err=True)
+        click.echo("Clients need a key. Log in with:", err=True)
         *first, last = found
         words = [f"{variable}={found[variable]}" for variable in first]
         click.echo(f"    {' '.join([*words, login(prepared, last, found[last])])}", err=True)
     if len(found) < 2:
         click.echo(
-            "The first access key and the admin token are made when most members run with the "
-            "secret. They are in secrets/first_key and secrets/admin of the node that makes them.",
+            "The first access key and the admin token are created once a majority of the members "
+            "run with the secret. They are in secrets/first_key and secrets/admin of the node "
+            "that creates them.",
             err=True,
         )
     for note in invitation_notes(config):

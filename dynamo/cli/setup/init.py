@@ -38,18 +38,24 @@ HEAD = "# `dynamo init` has written this. All other settings have their defaults
 
 
 @click.command()
-@click.option("--join", "seeds", multiple=True, metavar="HOST:PORT", help="A member to join.")
-@click.option("--name", help="The name of the node. By default that of this machine.")
+@click.option(
+    "--join",
+    "seeds",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="The cluster address of an existing member.",
+)
+@click.option("--name", help="The node name. Defaults to the host name.")
 @click.option(
     "--cluster",
     metavar="NAME",
-    help="The name of the cluster, which can never be changed. By default a new cluster gets one "
-    "such as amber-harbour.",
+    help="The cluster name, which cannot be changed later. By default a name such as "
+    "amber-harbour is generated.",
 )
 @click.option(
     "--address",
     metavar="HOST",
-    help="The address at which others reach this machine. By default, `dynamo` finds it out.",
+    help="The address at which other machines reach this one. Detected automatically by default.",
 )
 @processes_option
 @click.option(
@@ -59,8 +65,8 @@ HEAD = "# `dynamo init` has written this. All other settings have their defaults
     metavar="KEY=VALUE",
     help="Any other setting of a node, such as node.zone=rack2.",
 )
-@click.option("--conf", default=CONF, show_default=True, help="The file to write.")
-@click.option("--no-start", is_flag=True, help="Only write the file.")
+@click.option("--conf", default=CONF, show_default=True, help="The configuration file to write.")
+@click.option("--no-start", is_flag=True, help="Write the configuration without starting the node.")
 def command(
     seeds: tuple[str, ...],
     name: str | None,
@@ -73,16 +79,15 @@ def command(
 ) -> None:
     """Configure a node on this machine, and start it.
 
-    The first node of a cluster prints the command that adds another one. `dynamo invite` prints it
-    again. If other machines can reach the node, it asks its clients for keys, and talks over TLS.
+    The first node of a cluster prints the join command for further nodes. `dynamo invite` prints it
+    again. A node that other machines can reach requires access keys and uses TLS.
     """
     start = start_command(conf)
     if os.path.exists(conf):
         raise Failure(
-            f"{conf} exists already. This command starts its node:\n    {start}\n"
-            "`dynamo expand` opens it to other machines. "
-            f"To configure it anew, such as with another secret, rename {conf} first. Use the "
-            "same name and data_dir, or the node does not find its files."
+            f"{conf} already exists. This command starts its node:\n    {start}\n`dynamo expand` "
+            "opens it to other machines. To reconfigure it, such as with another secret, rename "
+            f"{conf} first. Use the same name and data_dir, or the node will not find its files."
         )
     # This needs packages that take long to import.
     from dynamo.config import ConfigError
@@ -103,12 +108,12 @@ def command(
     if config.listen.cluster.is_loopback:
         click.echo("`dynamo expand` can open the store to other machines later.", err=True)
     click.echo(
-        f"{conf} is written, for the node {config.node.name} of the cluster {config.cluster.name}. "
-        f"This command starts the node:\n    {start}",
+        f"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
+        f"command starts the node:\n    {start}",
         err=True,
     )
     if not no_start:
-        click.echo("It starts now. Ctrl-C stops it.", err=True)
+        click.echo("Starting the node. Press Ctrl-C to stop it.", err=True)
         os.environ.pop(SECRET, None)  # The node reads it from the file, as it will next time.
         run_node(conf)
 
@@ -224,12 +229,12 @@ def _values(
         key, equals, text = setting.partition("=")
         *sections, field = key.split(".")
         if not equals or not (sections or field == "access"):
-            raise click.UsageError(f"{setting!r} is no setting. Write it like node.zone=rack2.")
+            raise click.UsageError(f"{setting!r} is not a setting. Write it like node.zone=rack2.")
         place = values
         for section in sections:
             place = place.setdefault(section, {})
             if not isinstance(place, dict):
-                raise click.UsageError(f"{key} is no setting, because {section} has no keys.")
+                raise click.UsageError(f"{key} is not a setting, because {section} has no keys.")
         # A name such as 007 or no stays as it is typed.
         is_plain = is_text(key) and not text.startswith(("[", '"', "'")) and text != "null"
         place[field] = as_template(text) if is_plain else read_value(text)

@@ -14,10 +14,10 @@ from dynamo.client.failure import Failure
 @click.command()
 @click.option("--conf", metavar="FILE", help=CONF_HELP)
 def command(conf: str | None) -> None:
-    """Print the command that adds a node, to be run on another machine.
+    """Print the command that joins another machine to the cluster.
 
-    Run this on a machine with a node, as the user of that node. The command contains the secret of
-    the cluster, if it has one. Anybody who knows this secret can do everything.
+    Run this on an existing node, as the node's user. The printed command contains the cluster
+    secret, if there is one, which grants full access to the cluster.
     """
     # These need packages that take long to import.
     import msgspec
@@ -38,9 +38,9 @@ def command(conf: str | None) -> None:
         # The node may have got its secret from a variable that this shell does not have.
         if not ask_seeds([config.advertise.cluster], config.cluster.name).has_no_secret:
             raise Failure(
-                f"Neither {path} nor {config.node.data_dir} has the secret of the cluster, and the "
-                "node does not answer without one. Start the node, and run this command as its "
-                "user, with its DYNAMO_ variables."
+                f"Neither {path} nor {config.node.data_dir} has the secret of the cluster, and "
+                "the node does not respond without one. Start the node, and run this command as "
+                "its user, with its DYNAMO_ variables."
             )
         click.echo(
             "This cluster has no secret, so anybody who reaches its nodes can read and change all "

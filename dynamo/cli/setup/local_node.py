@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 CONF = "node.yaml"
 SECRET = "DYNAMO_CLUSTER_SECRET"
 CONF_HELP = (
-    f"The configuration of the node on this machine. By default {CONF}, {DEFAULT_CONF}, or the one "
-    "that `dynamo init` has last written."
+    f"The local node's configuration file. Defaults to {CONF}, {DEFAULT_CONF}, or the file last "
+    "written by `dynamo init`."
 )
 
 
@@ -50,8 +50,8 @@ def find_conf() -> str:
     path = next(filter(os.path.exists, paths), None)
     if path is None:
         raise Failure(
-            "Name the configuration of this machine's node with --conf. If it has no node yet, "
-            "`dynamo init` starts one.",
+            "Specify the configuration of this machine's node with --conf. If it has no node "
+            "yet, `dynamo init` starts one.",
             WRONG_USE,
         )
     return path
@@ -77,8 +77,9 @@ def invitation_notes(config: Config) -> Iterator[str]:
         yield f"If the other machine lacks dynamo, install it there:  pipx install {quote(source)}"
     if config.cluster.tls.cert is not None:
         yield (
-            "You sign the certificates of nodes yourself. Make one for the new node, and add "
-            "--set cluster.tls.ca=FILE --set cluster.tls.cert=FILE --set cluster.tls.key=FILE."
+            "This cluster uses node certificates from your own CA. Issue one for the new node, "
+            "and add --set cluster.tls.ca=FILE --set cluster.tls.cert=FILE --set "
+            "cluster.tls.key=FILE."
         )
 
 

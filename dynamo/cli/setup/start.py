@@ -20,8 +20,8 @@ UNIT_FILE = "/etc/systemd/system/dynamo.service"
 def command(conf: str | None) -> None:
     """Start the node that is configured on this machine.
 
-    It runs until you press Ctrl-C, like `twistd -n dynamo --conf FILE`. If DYNAMO_LISTEN_API and
-    other variables have all its settings, it needs no file.
+    The node runs until you press Ctrl-C, like `twistd -n dynamo --conf FILE`. No file is needed if
+    DYNAMO_LISTEN_API and other environment variables provide all settings.
     """
     if conf is None:
         try:
@@ -40,7 +40,7 @@ def _refuse_service(conf: str) -> None:
     with suppress(OSError):
         if os.path.abspath(conf) in Path(UNIT_FILE).read_text(errors="replace").split():
             raise Failure(
-                f"The node of {conf} is a service. This starts it:\n    systemctl start dynamo\n"
-                "To run it here nevertheless, name the file with --conf.",
+                f"The node of {conf} is a systemd service. Start it with:\n    systemctl start "
+                "dynamo\nTo run it in the foreground anyway, specify the file with --conf.",
                 WRONG_USE,
             )

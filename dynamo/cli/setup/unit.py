@@ -82,7 +82,7 @@ processes_option = click.option(
     "--processes",
     metavar="N",
     callback=_check_processes,
-    help="The processes of the node, or auto for one on each core. By default it uses one core.",
+    help="The number of processes, or auto for one per CPU core. Defaults to 1.",
 )
 
 
@@ -92,16 +92,14 @@ processes_option = click.option(
     default=DEFAULT_CONF,
     show_default=True,
     type=click.Path(dir_okay=False),
-    help="The configuration of the node.",
+    help="The node's configuration file.",
 )
 @processes_option
 def command(conf: str, processes: str | None) -> None:
     """Print a systemd unit that runs a node with this installation."""
     twistd, options = find_program("twistd"), list_twistd_arguments(conf)
     if twistd is None:
-        raise Failure(
-            "This installation lacks twistd. Install dynamo into an environment of its own."
-        )
+        raise Failure("This installation lacks twistd. Install dynamo into a virtual environment.")
     line = " ".join(_quoted(word) for word in (twistd, *options))
     count = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
     user = STATIC_USER if _needs_static_user() else DYNAMIC_USER
@@ -114,8 +112,8 @@ def command(conf: str, processes: str | None) -> None:
     closed = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
     if closed:
         click.echo(
-            f"The service has a user of its own, which cannot read {closed}. Install dynamo into "
-            "another folder, such as /opt/dynamo.",
+            f"The service runs as a separate user, which cannot read {closed}. Install dynamo "
+            "into another directory, such as /opt/dynamo.",
             err=True,
         )
 

@@ -99,7 +99,7 @@ class ConsoleApi:
         },
     )
     def get_front_page(self, request: Request) -> Answer:
-        """Get links to begin with. A browser gets the console."""
+        """Get the API's entry points. A browser gets the console."""
         if request.is_signed_for_s3:
             raise NotForS3
         if _HTML in (request.header(b"accept") or ""):
@@ -112,11 +112,11 @@ class ConsoleApi:
         needs="greeting",
         answers={
             200: _Greeting,
-            303: Returned(None, "A browser is sent to the reference.", {"Location": str}),
+            303: Returned(None, "A browser is redirected to the API reference.", {"Location": str}),
         },
     )
     def get_links(self, request: Request) -> Answer:
-        """Get links to begin with. A browser gets the reference."""
+        """Get the API's entry points. A browser is redirected to the API reference."""
         if _HTML in (request.header(b"accept") or ""):
             return Answer(303, [(b"Location", _Greeting().reference.encode()), _VARIES])
         return self._greet(request)
@@ -129,14 +129,14 @@ class ConsoleApi:
     @app.route("/console", methods=["GET"])
     @describe("Node", needs="nothing", answers={303: _TO_CONSOLE})
     def find_console(self, request: Request) -> Answer:
-        """Be sent to the console."""
+        """Redirect to the console."""
         return _to_console(request)
 
     @app.route("/console/<rest:file>", methods=["GET"])
     @describe(
         "Node",
         needs="nothing",
-        path={"file": about(str, "Its name, such as `style.css`.")},
+        path={"file": about(str, "The file name, such as `style.css`.")},
         headers=UNLESS_KNOWN,
         answers={200: Returned(_FILES, "The file.", VERSION_TAG), 303: _TO_CONSOLE, 304: UNCHANGED},
         errors=(NoSuchRoute,),

@@ -67,7 +67,7 @@ class RoomStore:
                 samples = tuple(map(RoomSample._make, rows))
                 self.history = RoomHistory(samples, *_STEADY_SINCE.unpack_from(data))
         except (Corrupt, struct.error):
-            log.warn("The history of the used room is damaged, so it begins anew. No file is lost.")
+            log.warn("The disk usage history is corrupt and has been reset. No file is lost.")
         self.measure()
 
     def measure(self) -> None:

@@ -66,7 +66,7 @@ class RoomWatch:
         if not self._is_sampling and store.history.is_due(store.wall_clock()):
             self._is_sampling = True
             Deferred.fromCoroutine(self._sample()).addErrback(
-                lambda failure: log.failure("The used room was not noted", failure=failure)
+                lambda failure: log.failure("Could not record disk usage", failure=failure)
             )
 
     def stop(self) -> None:
@@ -79,7 +79,7 @@ class RoomWatch:
             if used is not None and space is not None and not self._is_stopped:
                 await self.store.add(used, space)
         except DynamoError as error:
-            log.debug("The used room was not noted: {why}", why=error)
+            log.debug("Could not record disk usage: {why}", why=error)
         finally:
             self._is_sampling = False
 

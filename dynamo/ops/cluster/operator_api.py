@@ -110,13 +110,13 @@ class OperatorApi:
     @app.route("/v1/room", methods=["GET"])
     @describe("Cluster", answers={200: RoomJson})
     async def get_room(self, request: Request) -> Answer:
-        """Get the used and the free room, the largest buckets, and a forecast."""
+        """Get the used and free capacity, the largest buckets, and a forecast."""
         return json_answer(await self.check.room.report())
 
     @app.route("/v1/cluster", methods=["GET"])
     @describe("Cluster", answers={200: ClusterJson})
     async def get_cluster(self, request: Request) -> Answer:
-        """Get all known nodes, and the change of the ring in progress."""
+        """Get all known nodes, and the ring change in progress."""
         await self.view.refresh()
         ring, hosts = self.view.ring, group_by_host(self.view.members())
         changes = self.kernel.cluster.ring_changes
@@ -159,7 +159,7 @@ class OperatorApi:
     @app.route("/v1/repair", methods=["GET"])
     @describe("Node", answers={200: RepairJson})
     async def get_repair(self, request: Request) -> Answer:
-        """Get the time at which each partition was last equal on all its owners."""
+        """Get the time at which each partition was last in sync on all its owners."""
         parts = (await self.check.processes.ask_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
         return Answer(200, [(b"Content-Type", JSON)], body)
@@ -176,7 +176,7 @@ class OperatorApi:
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
     @describe("Cluster", needs="read", answers={200: PlacementJson})
     async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
-        """Get the owners of a file, and the versions that each node holds."""
+        """Get the owners of a file, and the siblings that each node holds."""
         name, file, coordinator = decode_bucket(bucket), decode_key(key), self.kernel.coordinator
         record_id, preference, replies = await inspect_key(coordinator, name, file)
         is_latest = (await coordinator.find_bucket(name)).properties.conflicts == "latest"
@@ -242,9 +242,9 @@ def _host_replica_json(
         told.last_exchange = _time(answers[0].exchanged)
         return told
     name, error = next(iter(asked.items()))
-    why = str(error) if isinstance(error, DynamoError) else "gave no answer in time"
+    why = str(error) if isinstance(error, DynamoError) else "did not respond in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
-        why = f"its process {index_of(name) + 1} is away"
+        why = f"its process {index_of(name) + 1} is down"
     told.error = why
     return told
 

@@ -60,12 +60,15 @@ PARAMETERS: Named = {
     "join": about(str, "The name of a node that would join.", min_length=1),
     "leave": about(str, "The name of a node that would leave.", min_length=1),
     "remove": about(str, "The name of a dead node that would be removed.", min_length=1),
-    "weight": about(str, "`NAME:2` for a new weight. Beside `join`, only the number."),
-    "zone": about(str, "`NAME:z2` for a new zone. Beside `join`, only the zone."),
-    "limit": about(int, "The most moves to list. By default 1000.", ge=1, le=MOVES_LISTED_MAX),
+    "weight": about(str, "`NAME:2` for a new weight. With `join`, only the number."),
+    "zone": about(str, "`NAME:z2` for a new zone. With `join`, only the zone."),
+    "limit": about(
+        int, "The maximum number of moves to list. Defaults to 1000.", ge=1, le=MOVES_LISTED_MAX
+    ),
 }
 _REFUSED = Refused(
-    "change_under_way", "Another change must end first. Other codes name other reasons."
+    "change_under_way",
+    ("Another ring change must finish first. Other reasons have their own codes."),
 )
 
 
@@ -207,7 +210,7 @@ class RingApi:
         errors=(NoSuchMember, Refused("already_member", "The node is in the ring already.")),
     )
     async def plan_change(self, request: Request) -> Answer:
-        """Estimate what a change of the ring would move. Name exactly one change."""
+        """Estimate how much data a ring change would move. Specify exactly one change."""
         given = read_query(request, PARAMETERS)
         change = read_change(given)
         limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
@@ -254,10 +257,10 @@ class RingApi:
         "Cluster", body=_Leave, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
     )
     async def leave_cluster(self, request: Request) -> Answer:
-        """Begin to take this node out of the ring, or let it stay after all."""
+        """Start or cancel the decommissioning of this node."""
         asked = await read_json(request, _Leave)
         if asked.cancel and asked.force:
-            raise BadRequest("bad_body", "Either cancel or force, not both.")
+            raise BadRequest("bad_body", "Specify either cancel or force, not both.")
         changing, name = self._ring_control(request), host_of(self.view.name)
         if asked.cancel:
             return self._answer_started(
@@ -273,19 +276,19 @@ class RingApi:
         "Cluster", body=_Remove, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
     )
     async def remove_member(self, request: Request) -> Answer:
-        """Begin to take a dead node out of the ring."""
+        """Start removing a dead node from the ring."""
         asked = await read_json(request, _Remove)
         if not asked.accept_loss and (loss := await self._describe_loss(asked.name)):
             raise Refused(
                 "last_copies",
-                f"{asked.name} cannot hand over its data. {loss} Try to start it again first. Only "
-                'if its disks are lost for good, send {"accept_loss": true}.',
+                f"{asked.name} cannot hand over its data. {loss} Try to start it again first. "
+                f'Only if its disks are permanently lost, send {{"accept_loss": true}}.',
             )
         return self._answer_started(
             await self._wait_for_start(
                 self._ring_control(request).remove(asked.name, force=asked.force)
             ),
-            f"{asked.name} leaves the ring once the other members have new copies of its data",
+            f"{asked.name} leaves the ring once the other members have re-replicated its data",
         )
 
     async def _describe_loss(self, host: str) -> str:
@@ -376,7 +379,7 @@ def _until(change: RingChangeJson | None) -> str:
     if change is None:
         return ""
     left = change.seconds_left
-    end = "" if left is None else f"The change under way is expected to end in {left:.0f} s."
+    end = "" if left is None else f"The change in progress is expected to finish in {left:.0f} s."
     return " ".join([*change.waits_for, end]).strip()
 
 

@@ -34,11 +34,11 @@ async def ask_all_members(
     asked = [name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")]
     replies, errors = await ask_members(view, clock, asked, question, seconds)
     missing = sorted({*view.layout.names(), *asked} - replies.keys())
-    whys = (_why(errors.get(name)) if name in asked else "is away" for name in missing)
+    whys = (_why(errors.get(name)) if name in asked else "is down" for name in missing)
     return replies, list(map(SilentNode, missing, whys))
 
 
 def _why(error: BaseException | None) -> str:
     if isinstance(error, PeerFault):
         return error.detail
-    return str(error).rstrip(".") if isinstance(error, DynamoError) else "did not answer in time"
+    return str(error).rstrip(".") if isinstance(error, DynamoError) else "did not respond in time"

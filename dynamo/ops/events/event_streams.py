@@ -60,8 +60,8 @@ class TooManyStreams(Unavailable):
 
     def __init__(self) -> None:
         super().__init__(
-            f"This node already serves {STREAMS_MAX} streams of events. Ask another node, or ask "
-            "for /v1/problems and /v1/cluster every few seconds."
+            f"This node already serves {STREAMS_MAX} event streams. Use another node, or poll "
+            "/v1/problems and /v1/cluster every few seconds."
         )
 
 

@@ -18,7 +18,7 @@ from dynamo.ops.processes import HostProcesses
 from dynamo.rest.parameters import Moment, read_count, read_query
 
 PARAMETERS: Named = {
-    "past": about(int, "In place of the stream, list so many things that happened.", ge=1, le=KEPT)
+    "past": about(int, "List this many past events instead of streaming.", ge=1, le=KEPT)
 }
 
 
@@ -41,7 +41,11 @@ _ANSWER = Returned(
     {JSON.decode(): _Notices, "text/event-stream": Any},
     "The stream. With `past`, the latest notices, the newest first.",
 )
-_LAST_ID: Named = {"Last-Event-ID": about(str, "The same process then sends what was missed.")}
+_LAST_ID: Named = {
+    "Last-Event-ID": about(
+        str, "Resume after this event. Works only with the process that sent it."
+    )
+}
 
 
 @attrs.define(eq=False)
@@ -63,18 +67,18 @@ class EventsApi:
     @app.route("/v1/events", methods=["GET"])
     @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, answers={200: _ANSWER})
     async def get_events(self, request: Request) -> Any:
-        """Follow the cluster as server-sent events, until the client disconnects.
+        """Stream cluster events as server-sent events, until the client disconnects.
 
-        The stream begins with `hello` and the present state. Then it has what changes, at most
-        twice a second. These are its events:
+        The stream starts with `hello` and the current state. Changes follow at most twice a second.
+        The event types are:
 
         - `hello`: the node, its version and the cluster
         - `members`: the members that have changed, as in `/v1/cluster`
-        - `problems`: the answer of `/v1/problems`
-        - `ring`: the version of the ring and the stage of its change. Read `/v1/ring` anew
-        - `traffic`: the requests of all clients of the cluster
-        - `happened`: a thing that happened, as a sentence
-        - `reset`: some events are lost. Read everything anew
+        - `problems`: the response of `/v1/problems`
+        - `ring`: the ring version and the stage of its change. Reload `/v1/ring`
+        - `traffic`: client request statistics for the whole cluster
+        - `happened`: a human-readable notice
+        - `reset`: events were dropped. Reload all state
         """
         given = read_query(request, PARAMETERS)
         if "past" in given:

@@ -114,28 +114,36 @@ class MembersChange:
 
 _CHANGES = (
     (
-        ("joining", "joins the cluster", "join the cluster"),
+        ("joining", "is joining the cluster", "are joining the cluster"),
         ("joined", "has joined the cluster", "have joined the cluster"),
     ),
     (
-        ("leaving", "leaves the cluster", "leave the cluster"),
+        ("leaving", "is leaving the cluster", "are leaving the cluster"),
         ("left", "has left the cluster", "have left the cluster"),
     ),
     (
-        ("removing", "is removed from the cluster", "are removed from the cluster"),
+        ("removing", "is being removed from the cluster", "are being removed from the cluster"),
         ("removed", "was removed from the cluster", "were removed from the cluster"),
     ),
     (
-        ("resizing", "gets another share of the data", "get other shares of the data"),
-        ("resized", "has another share of the data now", "have other shares of the data now"),
+        ("resizing", "is changing its weight or zone", "are changing their weights or zones"),
+        ("resized", "has changed its weight or zone", "have changed their weights or zones"),
     ),
     (
-        ("regrouping", "changes its number of processes", "change their numbers of processes"),
+        (
+            "regrouping",
+            "is changing its number of processes",
+            "are changing their numbers of processes",
+        ),
         ("regrouped", "has its new number of processes", "have their new numbers of processes"),
     ),
     (
-        ("resizing", "moves data between disks", "move data between disks"),
-        ("resized", "uses its disks as they are listed", "use their disks as they are listed"),
+        ("resizing", "is moving data between disks", "are moving data between disks"),
+        (
+            "resized",
+            "has finished moving data between disks",
+            "have finished moving data between disks",
+        ),
     ),
 )
 """For each field of `MembersChange`, the kind and the words during and after the change."""
@@ -143,7 +151,7 @@ _CHANGES = (
 
 def cluster_founded(names: Sequence[str]) -> Notice:
     """Tell that nodes without a cluster have founded one."""
-    return Notice("founded", names[0], f"The cluster begins with {spoken_names(names)}.")
+    return Notice("founded", names[0], f"The cluster was bootstrapped with {spoken_names(names)}.")
 
 
 def ring_changing(change: MembersChange, size: float) -> Notice:
@@ -164,7 +172,7 @@ def ring_changed(change: MembersChange, size: float, seconds: float | None) -> N
 
 def ring_change_cancelled(node: str) -> Notice:
     """Tell that the ring stays as it was."""
-    return Notice("cancelled", node, "The change of the ring was cancelled.")
+    return Notice("cancelled", node, "The ring change was cancelled.")
 
 
 def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, str, str]:

@@ -15,7 +15,7 @@ from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remed
 from dynamo.rest.parameters import Moment
 from dynamo.text.timestamps import timestamp
 
-PARAMETERS: Named = {"scope": about(str, "`node` to ask no other node about redundancy.")}
+PARAMETERS: Named = {"scope": about(str, "`node` skips the cluster-wide redundancy check.")}
 
 
 class _Problem(msgspec.Struct):
@@ -65,7 +65,7 @@ class ProblemsApi:
     @app.route("/v1/problems", methods=["GET"])
     @describe("Cluster", query=PARAMETERS, answers={200: ProblemsJson})
     async def list_problems(self, request: Request) -> Answer:
-        """List the problems, what each means for files, and what to do about it."""
+        """List the current problems, with their impact and remedies."""
         await self.problems.refresh(is_local=b"scope=node" in request.head.query.split(b"&"))
         return json_answer(problems_json(self.problems))
 

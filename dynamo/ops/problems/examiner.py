@@ -260,7 +260,7 @@ class Examiner:
             return known.problem
         return (
             f"has replication.n {copies} and this node has {mine}, so they disagree on where "
-            "copies are stored"
+            "replicas are stored"
         )
 
     def _change_waits(self) -> Iterable[str]:

@@ -45,7 +45,7 @@ def problem_began(problem: Problem, me: str) -> Notice:
 
 def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
     """Tell that a problem is over, which the node `me` has seen for so many seconds."""
-    code, text = problem.code, f"Over after {spoken_time(seconds)}: {problem.says}"
+    code, text = problem.code, f"Resolved after {spoken_time(seconds)}: {problem.says}"
     own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
     node = me if own else problem.about
     return Notice("problem_ended", node, text, own=own, quiet=quiet)

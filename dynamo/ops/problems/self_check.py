@@ -119,11 +119,14 @@ class SelfCheck:
         started again, and is no reason to take the host out of a load balancer.
         """
         if self.is_stopping:
-            says = "This node was told to stop. It still serves while its clients move to others."
+            says = (
+                "This node is shutting down. It keeps serving while its clients move to other "
+                "nodes."
+            )
             return Problem("stopping", "note", host_of(self.view.name), says, "", stops=True)
         why = self.why_not_ready()
         if why is None and (absent := self._awaited_processes()):
-            says = f"This node still waits for {spoken_names(map(spoken_process, absent))}."
+            says = f"This node is still waiting for {spoken_names(map(spoken_process, absent))}."
             return Problem("process_away", "warn", host_of(self.view.name), says, "", stops=True)
         return why
 
@@ -202,5 +205,7 @@ class SelfCheck:
             self._has_adopted_pauses = True
             adopting = adopt_pauses(self.kernel.background.runner, self.processes)
             Deferred.fromCoroutine(adopting).addErrback(
-                lambda failure: log.failure("The pauses of this node were not read", failure)
+                lambda failure: log.failure(
+                    "Could not read the paused tasks of this node's other processes", failure
+                )
             )

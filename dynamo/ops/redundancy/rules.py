@@ -15,8 +15,10 @@ EXAMPLES_MAX = 3
 CLUSTER = "cluster"
 
 _START = Remedy("Start the nodes that are down, and mount or repair missing disks.")
-_WAIT = Remedy("Stop no other node and replace no other disk until this ends.", "dynamo wait")
-_RESUME = Remedy("If it lasts, resume paused background tasks, and free space on full disks.")
+_WAIT = Remedy(
+    "Do not stop another node or replace another disk until this is resolved.", "dynamo wait"
+)
+_RESUME = Remedy("If it persists, resume paused background tasks, and free space on full disks.")
 
 
 def list_reasons(survey: Survey) -> list[str]:
@@ -48,7 +50,7 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
     is_explained = lost or any(g.state == "unavailable" for g in survey.coded_buckets.values())
     if survey.counts["unavailable"] and not is_explained:
         yield _unavailable(survey)
-    means = "The affected files survive fewer failures than configured until this ends."
+    means = "The affected files survive fewer failures than configured until this is resolved."
     if gaps := " ".join(_gaps(survey, [problem.about for problem in lost])):
         yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, means, (_WAIT, _RESUME))
     elif hints := " ".join(_hints(survey)):
@@ -141,7 +143,7 @@ def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterat
         means = "Some of them may be lost with one more disk."
     remedies: tuple[Remedy, ...] = (_WAIT, _RESUME)
     if survey.down:
-        give_up = Remedy("Replace or remove a node or disk that is gone for good.")
+        give_up = Remedy("Replace or remove a node or disk that is permanently lost.")
         remedies = (_START,) if grade.state == "unavailable" else (_START, give_up)
     severity: Severity = "warn" if grade.spare > 0 else "bad"
     yield Problem("fragments_missing", severity, bucket, says, means, remedies)
@@ -164,7 +166,8 @@ def _lost_files(survey: Survey) -> Iterator[Problem]:
         remedies = (
             Remedy("List all lost files.", f"dynamo scrub --bucket {quote(bucket)}"),
             Remedy(
-                "If a disk that was given up can still be read, mount it and salvage its chunks.",
+                "If a disk that was removed or replaced can still be read, mount it and salvage "
+                "its chunks.",
                 "dynamo disk salvage NODE FOLDER",
             ),
             Remedy("Otherwise upload the files again, delete them, or restore a backup.", restore),

@@ -136,8 +136,8 @@ def test_the_secret_may_be_in_a_file(tmp_path: Path) -> None:
         ({"KEY_ID": "app"}, "DYNAMO_BOOTSTRAP_KEY_SECRET: is missing"),
         ({"KEY_SECRET": SECRET}, "DYNAMO_BOOTSTRAP_KEY_ID: is missing"),
         ({"KEY_ID": "app", "KEY_SECRET": "short"}, "the value is not one line of 8 to"),
-        ({"KEY_ID": "a,b", "KEY_SECRET": SECRET}, "without a comma"),
-        ({"BUCKETS": "photos/2027"}, "which have no slash"),
+        ({"KEY_ID": "a,b", "KEY_SECRET": SECRET}, "without commas"),
+        ({"BUCKETS": "photos/2027"}, "without slashes"),
     ],
 )
 def test_a_section_that_cannot_work_is_refused(tmp_path: Path, given: Any, says: str) -> None:

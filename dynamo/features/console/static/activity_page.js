@@ -1,4 +1,4 @@
-// What happened in the cluster, by day. It can be limited to one node.
+// The Activity page: cluster events by day, optionally filtered by node.
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
@@ -10,12 +10,11 @@ const PAGE = 200;
 const DAY = new Intl.DateTimeFormat("en-GB", {weekday: "long", day: "numeric", month: "long"});
 let node = "";
 
-/** Return the page. */
 export function show() {
   const events = cluster.happened.filter(event => !node || event.node === node).slice(0, PAGE);
   return html`<div class="title"><h1>Activity</h1>${filter()}</div>
     ${byDay(events).map(([day, found]) => html`<section class="card day"><h2>${day}</h2>${happenedList(found, clock)}</section>`)}
-    ${events.length === PAGE ? html`<p class="dim">What happened before is in the logs of the nodes.</p>` : nothing}
+    ${events.length === PAGE ? html`<p class="dim">Older events are in the node logs.</p>` : nothing}
     ${events.length ? nothing : html`<section class="card">${happenedList([])}</section>`}`;
 }
 
@@ -32,7 +31,7 @@ function filter() {
     ${names.map(name => html`<option value=${name} ?selected=${name === node}>${name}</option>`)}</select></label>`;
 }
 
-/** Return events with their day, as pairs of a day's name and its events. */
+/** Group events into [day name, events] pairs. */
 function byDay(events) {
   const days = new Map();
   for (const event of events) {

@@ -1,4 +1,4 @@
-// A command for each operation of the API's description. Words in capitals are for the reader to replace.
+// Example curl commands for the API reference. Upper-case words are placeholders.
 import {choicesOf, resolve} from "./api_schemas.js";
 import {session} from "./session.js";
 
@@ -7,7 +7,7 @@ const VARIABLES = {accessKey: "DYNAMO_KEY", adminToken: "DYNAMO_ADMIN_TOKEN"};
 
 const quoted = text => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
-/** Return the curl command for an operation, with the fields that it must have. */
+/** Return the curl command for an operation, with its required fields. */
 export function curlLine({method, path, requestBody, security}) {
   const address = new URL(`.${path.replace(/\{(\w+)\}/g, (_, name) => name.toUpperCase())}`, document.baseURI);
   const body = bodyOptions(requestBody?.content ?? {});

@@ -1,4 +1,4 @@
-// The reference of the API: each route in the node's `/openapi.json`. `#/api/NAME` opens one.
+// The API reference, rendered from `/openapi.json`. `#/api/NAME` opens one operation.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {curlLine} from "./api_examples.js";
@@ -10,16 +10,16 @@ import {session} from "./session.js";
 export const title = "API";
 
 const PLACES = {path: "Path", query: "Query", header: "Headers"};
-/** The words for credentials. An access key has three schemes, and the first stands for all. */
+/** Labels of the security schemes. An access key has three schemes; only the first is listed. */
 const CREDENTIALS = {accessKey: "an access key", adminToken: "the admin token", metricsToken: "the metrics token"};
 
 let description = null;
 let operations = [];
 let error = "";
 let search = "";
-/** The names of the operations that are open. */
+/** The ids of the expanded operations. */
 const opened = new Set();
-/** The operation that the address named when the page was last drawn. */
+/** The operation in the URL at the last render. */
 let named = "";
 
 export async function enter() {
@@ -39,7 +39,6 @@ export function leave() {
   named = "";
 }
 
-/** Return the page. */
 export function show([name = ""]) {
   if (!description) return waiting();
   if (name !== named) goTo(name);
@@ -52,7 +51,7 @@ export function show([name = ""]) {
     ${search ? nothing : html`<section class="card about">${prose(description.info.description)}</section>`}
     ${groups.map(([tag, own]) => html`<section class="card routes"><h2>${tag.name}</h2>
       <p class="dim">${prose(tag.description, true)}</p>${own.map(route)}</section>`)}
-    ${found.length ? nothing : html`<p class="empty dim" role="status">No route has these words.</p>`}</div>`;
+    ${found.length ? nothing : html`<p class="empty dim" role="status">No route matches.</p>`}</div>`;
 }
 
 function waiting() {
@@ -65,7 +64,7 @@ function waiting() {
   return html`<p class="notice bad" role="alert">${error} <button @click=${again}>Try again</button></p>`;
 }
 
-/** Open the operation that the address names, and show it once it is drawn. */
+/** Expand an operation, and scroll to it after rendering. */
 function goTo(name) {
   named = name;
   if (!name) return;
@@ -108,15 +107,15 @@ function details(operation) {
     <div class="example"><pre>${line}</pre>${copyButton(line)}</div>
     ${Object.entries(PLACES).map(([place, heading]) => parameterList(heading, parameters.filter(each => each.in === place)))}
     ${requestBody ? html`<h3>Body</h3>${content(requestBody.content, true)}` : nothing}
-    <h3>Answers</h3>
+    <h3>Responses</h3>
     <dl class="answers">${answers.filter(([, , isShared]) => !isShared).map(answerRow)}</dl>
-    ${shared.length ? html`<details><summary>Errors that other routes have too</summary><dl class="answers">${shared.map(answerRow)}</dl></details>` : nothing}</div>`;
+    ${shared.length ? html`<details><summary>Common errors</summary><dl class="answers">${shared.map(answerRow)}</dl></details>` : nothing}</div>`;
 }
 
 function whoMay(security) {
   const names = security.flatMap(Object.keys).flatMap(scheme => CREDENTIALS[scheme] ?? []);
   if (!names.length) return "It needs no credential.";
-  if (session.client === "everybody") return `This node asks for no credential. Others take ${names.join(" or ")}.`;
+  if (session.client === "everybody") return `This node requires no credential. Nodes with access control accept ${names.join(" or ")}.`;
   const needs = `It needs ${names.join(" or ")}`;
   return security.some(each => !Object.keys(each).length) ? `${needs} for all that is not public.` : `${needs}.`;
 }

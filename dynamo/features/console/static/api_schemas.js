@@ -1,4 +1,4 @@
-// The JSON Schemas of the API's description, as words and lists of fields.
+// Renders the JSON Schemas of the OpenAPI document as type descriptions and field lists.
 import {html, nothing} from "./vendor/lit-html.js";
 
 const DEPTH_MAX = 6;
@@ -11,12 +11,12 @@ export function useDocument(description) {
   root = description;
 }
 
-/** Return what a part of the document refers to, with its own fields on top. */
+/** Resolve a `$ref`. Fields next to it override those of its target. */
 export function resolve({$ref, ...own}) {
   return $ref ? {...$ref.split("/").slice(1).reduce((found, name) => found[name], root), ...own} : own;
 }
 
-/** Return the choices of a schema, without those that only spell another one in quotes. */
+/** Return a schema's alternatives, except string spellings of another alternative. */
 export const choicesOf = schema => (schema.anyOf?.filter(each => !each["x-in-quotes"]) ?? [schema]).map(resolve);
 
 /** Return the values that a schema allows, in words. */
@@ -32,7 +32,7 @@ function plainType({type, enum: values, format, items, additionalProperties: val
   return maximum < 1e9 ? `${type} ${minimum} to ${maximum}` : `${type} from ${minimum}`;
 }
 
-/** Return the object that a schema is, or has as its items or values. Return null if there is none. */
+/** Return the object schema in `schema`, its items or its values, or null. */
 function objectIn(schema) {
   for (const choice of choicesOf(schema)) {
     const inner = choice.items ?? choice.additionalProperties;
@@ -42,7 +42,10 @@ function objectIn(schema) {
   return null;
 }
 
-/** Return the list of a schema's fields, or null. In a request it marks the required ones, in an answer the others. */
+/**
+ * Render a schema's fields, or return null. Marks required request fields and optional response
+ * fields.
+ */
 export function fieldsOf(schema, isRequest, depth = 0) {
   const object = objectIn(schema);
   if (!object || depth > DEPTH_MAX) return null;

@@ -26,16 +26,16 @@ const PAGES = {
   api: () => import("./api_page.js"),
   login: () => import("./login_page.js"),
 };
-/** The entries of the menu, for each kind of visitor. */
+/** The menu entries for each kind of user. */
 const MENU = {
   everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"], ["api", "API"]],
   admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["api", "API"]],
   key: [["files", "Files"], ["api", "API"]],
   nobody: [],
 };
-/** Pages about files. Those who may not see the cluster may still see these. */
+/** Pages that do not need the admin token. */
 const OF_FILES = ["files", "settings", "where"];
-/** The entry of the menu that leads to pages without an own one. */
+/** The menu entry to highlight for pages that have none of their own. */
 const ABOVE = {node: "", where: "files", settings: "files"};
 
 const loaded = {"": clusterPage};
@@ -43,7 +43,7 @@ const loaded = {"": clusterPage};
 let missing = null;
 let open = null;
 
-/** Return the parts of the address, decoded. The first names the page. */
+/** Return the decoded segments of the URL fragment. The first is the page name. */
 function parts() {
   return location.hash.replace(/^#\/?/, "").split("/").map(decodePart);
 }
@@ -90,18 +90,18 @@ function draw() {
   render(html`${header(name)}${demoBar()}${lostNode()}<main id="main">${page?.show(path) ?? waitFor(name)}</main>`, document.body);
 }
 
-/** Return what stands in for a page that is not here. A browser does not ask twice for a module. */
+/** Render a placeholder for an unloaded page. Browsers do not retry a failed module import. */
 const waitFor = name => (name === missing
-  ? html`<p class="notice bad" role="alert">The node did not send this page. <button @click=${() => location.reload()}>Load it again</button></p>`
+  ? html`<p class="notice bad" role="alert">This page failed to load. <button @click=${() => location.reload()}>Reload</button></p>`
   : html`<p class="empty late dim" role="status">Loading the page…</p>`);
 
-/** Say why there is no page yet: the node has not said who may see what. */
+/** Show the error while the initial access check keeps failing. */
 function drawStart() {
   if (!session.silence) return;
-  render(html`<main><p class="notice bad" role="alert">${session.silence} The page asks again.</p></main>`, document.body);
+  render(html`<main><p class="notice bad" role="alert">${session.silence} Retrying…</p></main>`, document.body);
 }
 
-/** The ring of the icon, which takes the colour of the page. */
+/** The logo, inlined so that it inherits the page's colour. */
 const icon = html`<svg viewBox="0 0 32 32" width="22" height="22" aria-hidden="true"><circle cx="16" cy="16" r="11"></circle></svg>`;
 
 function header(here) {

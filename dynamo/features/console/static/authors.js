@@ -1,4 +1,4 @@
-// Who has made a version of a file, or has deleted it.
+// Shows who wrote or deleted a version of a file.
 import {html, nothing} from "./vendor/lit-html.js";
 import {readable} from "./file_names.js";
 

@@ -1,4 +1,4 @@
-// Making, changing and deleting buckets.
+// Dialogs for creating and deleting buckets.
 import {html} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
@@ -13,7 +13,7 @@ import {session} from "./session.js";
 /** Days for which a new bucket keeps old versions. Its settings can change them. */
 const KEPT_DAYS = 30;
 
-/** Ask for a name and make the bucket. `changed()` reads the buckets again. */
+/** Open the New bucket dialog. `changed()` reloads the bucket list. */
 export function makeBucket(changed) {
   openDialog({
     title: "New bucket",
@@ -22,7 +22,7 @@ export function makeBucket(changed) {
     content: () => html`<label>Name <input name="name" required autofocus autocomplete="off"></label>
       <label class="choice"><input type="checkbox" name="versions"><span><b>Keep old versions</b>
         <span class="dim">What is replaced or deleted can be restored for ${KEPT_DAYS} days.</span></span></label>
-      <details><summary>Copies</summary>${propertyFields({})}</details>`,
+      <details><summary>Replication</summary>${propertyFields({})}</details>`,
     act: async fields => {
       // A PUT for a bucket that exists would change its properties.
       const known = (await get("v1/buckets")).buckets.some(({name}) => name === fields.name);
@@ -30,7 +30,7 @@ export function makeBucket(changed) {
       const path = pathOf(fields.name);
       await post(path, properties({}, fields.versions ? {...fields, conflicts: "latest"} : fields), "PUT");
       if (fields.versions) await post(`${path}/settings`, {versioning: "on", old_versions: {days: KEPT_DAYS}}, "PUT");
-      // The admin token has made the bucket, so the visitor's key has no right in it yet.
+      // The admin token created the bucket, so the user's key has no permission on it yet.
       if (session.hasToken && session.key) await letKeyOwn(fields.name);
       location.hash = linkTo(fields.name);
       await changed();
@@ -38,13 +38,13 @@ export function makeBucket(changed) {
   });
 }
 
-/** Make the visitor's key an owner of a bucket. That needs the admin token. */
+/** Make the user's key an owner of a bucket. That needs the admin token. */
 export const letKeyOwn = name => post(`${pathOf(name)}/keys/${encodeURIComponent(session.key.id)}`, {right: "owner"}, "PUT");
 
-/** Ask, and then delete a bucket. */
+/** Delete a bucket after confirmation. */
 export async function deleteBucket({name, objects, versions}, changed) {
   const hasFiles = async () => (await get(`${pathOf(name)}/objects?limit=1`)).objects.length > 0;
-  // If nobody can say that the bucket is empty, its name must be typed.
+  // Unless the bucket is known to be empty, the user must type its name.
   const isEmpty = !versions && !(await hasFiles().catch(() => true));
   const shown = readable(name);
   const files = objects > 1 ? `all ${count(objects)} files` : "all files";
@@ -60,7 +60,7 @@ export async function deleteBucket({name, objects, versions}, changed) {
         <label>Type <b><bdi>${shown}</bdi></b> to confirm
           <input name="typed" autofocus autocomplete="off"></label>`),
     act: async () => {
-      if (isEmpty && (await hasFiles())) throw new Error("Somebody has put files into it meanwhile.");
+      if (isEmpty && (await hasFiles())) throw new Error("The bucket is no longer empty.");
       await send("DELETE", pathOf(name));
       closeFolder();
       location.hash = "#/files/";
@@ -69,7 +69,7 @@ export async function deleteBucket({name, objects, versions}, changed) {
   });
 }
 
-/** Show lines that use a bucket from other programs. */
+/** Show example client commands for a bucket. */
 export function showPrograms(name) {
   const lines = clientLines({bucket: name, key: session.key?.id}, () => dialog.draw());
   const dialog = openDialog({title: html`Use <bdi>${readable(name)}</bdi> from programs`, isWide: true, content: lines});

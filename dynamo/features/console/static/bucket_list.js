@@ -1,4 +1,4 @@
-// The buckets: all of them as a table, or beside the files of the open one.
+// The bucket list, as a full table or as a sidebar.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
@@ -9,11 +9,11 @@ import {linkTo, readable} from "./file_names.js";
 import {count, day, files, size} from "./format.js";
 import {mayMakeBuckets, owns, readRights, session} from "./session.js";
 
-/** Buckets that are shown at once. With more, a field finds one. */
+/** The maximum number of buckets shown. Above `MANY`, a search field appears. */
 const SHOWN = 100;
 const MANY = 15;
 
-/** The buckets by name. The list is null until the node has told it. */
+/** The buckets, sorted by name. `list` is null until loaded. */
 export const buckets = {list: null, error: "", begin: ""};
 
 export async function loadBuckets() {
@@ -27,16 +27,15 @@ export async function loadBuckets() {
   redraw();
 }
 
-/** Return the bucket with a name, or undefined. */
 export const bucketNamed = name => buckets.list?.find(bucket => bucket.name === name);
 
-/** Return a button that makes a bucket, if the visitor may do that. */
+/** Render the New bucket button, if the user may create buckets. */
 export function newBucketButton(text, kind) {
   if (!mayMakeBuckets()) return nothing;
   return html`<button class=${kind} @click=${() => makeBucket(loadBuckets)}>${text}</button>`;
 }
 
-/** Return the buckets whose names have the text that somebody looks for, and a field for it. */
+/** Return the buckets that match the search text, and the search field. */
 function filtered() {
   const filter = event => {
     buckets.begin = event.target.value;
@@ -65,13 +64,13 @@ export function bucketList(open) {
   </nav>`;
 }
 
-/** Return a table of all buckets, for visitors who have not opened one. */
+/** Return a table of all buckets, for users who have not opened one. */
 export function bucketTable() {
   const {found, field, rest} = filtered();
   const isShared = found.some(bucket => bucket.public);
   return html`<div class="tools">${field}</div><table class="bucket-table">
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
-      ${isShared ? html`<th class="wide">Open to</th>` : nothing}<th class="number wide">Made</th></tr></thead>
+      ${isShared ? html`<th class="wide">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
       <th scope="row"><a href=${linkTo(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
       <td class="number">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number">${size(bucket.bytes)}</td>
@@ -80,7 +79,7 @@ export function bucketTable() {
   </table>${rest}`;
 }
 
-/** Return who may read a bucket without a key, or "" if nobody may or if nobody needs a key. */
+/** Describe a bucket's public access. Return "" if it is private or access control is off. */
 export function opennessOf(name) {
   const open = {read: "anybody with the link can read", list: "anybody can read"};
   return session.client === "everybody" ? "" : open[bucketNamed(name)?.public] ?? "";
@@ -95,12 +94,12 @@ export function bucketCard(name) {
   return html`<section class="card bucket" aria-labelledby="bucket">
     <h2 id="bucket"><bdi>${readable(name)}</bdi></h2>
     ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files(objects)}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
-    <p class="dim">${n ? `${n === 1 ? "One copy" : `${n} copies`} of each file. ` : ""}
-      ${conflicts === "latest" ? "If two clients write a file at once, the newest version stays."
-        : "If two clients write a file at once, both versions stay until somebody chooses."}</p>
+    <p class="dim">${n ? `${n === 1 ? "One replica" : `${n} replicas`} of each file. ` : ""}
+      ${conflicts === "latest" ? "Concurrent writes: the last write wins."
+        : "Concurrent writes are kept as siblings."}</p>
     <div class="links">
       ${owns(name) ? html`<a class="button quiet" href="#/settings/${encodeURIComponent(name)}">Settings</a>` : nothing}
-      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showRights(name)}>Who may use it</button>` : nothing}
+      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showRights(name)}>Permissions</button>` : nothing}
       <button class="quiet" @click=${() => showPrograms(name)}>Use it from programs</button>
       ${owns(name) ? html`<button class="quiet" @click=${() => deleteBucket(bucket, loadBuckets)}>Delete bucket</button>` : nothing}
     </div>

@@ -1,4 +1,4 @@
-// The keys that may use a bucket, with buttons that give and take rights.
+// The dialog that lists, grants and revokes the permissions on a bucket.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {openDialog} from "./dialog.js";
@@ -7,7 +7,6 @@ import {session} from "./session.js";
 
 const VERBS = {read: "may read", write: "may write", owner: "owns it"};
 
-/** Show the keys that may use a bucket, with buttons that take rights away and give new ones. */
 export function showRights(bucket) {
   const path = `${pathOf(bucket)}/keys`;
   const state = {told: null, names: new Map(), error: ""};
@@ -24,13 +23,13 @@ export function showRights(bucket) {
   const take = ({key, right, prefix}) => attempt(() =>
     send("DELETE", `${path}/${encodeURIComponent(key)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`));
   const dialog = openDialog({
-    title: html`Who may use <bdi>${readable(bucket)}</bdi>`,
+    title: html`Permissions on <bdi>${readable(bucket)}</bdi>`,
     button: "Allow",
     staysOpen: true,
     isReady: ({key}) => Boolean(key?.trim()),
     content: () => html`
       ${state.error ? html`<p class="notice bad" role="alert">${state.error}</p>` : nothing}
-      ${state.told ? list(state, take) : html`<p class="dim">Asking the node…</p>`}
+      ${state.told ? list(state, take) : html`<p class="dim">Loading…</p>`}
       <label>Allow this key <input name="key" list="known-keys" autocomplete="off" placeholder="its id"></label>
       <datalist id="known-keys">${[...state.names].map(([id, name]) => html`<option value=${id}>${name}</option>`)}</datalist>
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
@@ -49,10 +48,10 @@ function list({told, names}, take) {
   const name = id => html`<b>${names.get(id) || id}</b>`;
   const rights = told.rights.filter(({key, right}) => key !== told.owner || right !== "owner");
   return html`<ul class="holders-of-rights">
-    ${told.owner ? html`<li><span>${name(told.owner)} made the bucket and owns it</span></li>` : nothing}
+    ${told.owner ? html`<li><span>${name(told.owner)} created the bucket and owns it</span></li>` : nothing}
     ${rights.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}</span>
-      <button type="button" class="quiet" aria-label="Take this right away from ${names.get(found.key) || found.key}" @click=${() => take(found)}>✕</button></li>`)}
+      <button type="button" class="quiet" aria-label="Revoke this permission from ${names.get(found.key) || found.key}" @click=${() => take(found)}>✕</button></li>`)}
     ${told.in_all_buckets.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}, as in all buckets</span></li>`)}
-    ${told.owner || rights.length || told.in_all_buckets.length ? nothing : html`<li class="dim">No key has a right in it yet.</li>`}
+    ${told.owner || rights.length || told.in_all_buckets.length ? nothing : html`<li class="dim">No key has permissions on this bucket yet.</li>`}
   </ul>`;
 }

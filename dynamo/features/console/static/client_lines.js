@@ -1,4 +1,4 @@
-// Lines that use a bucket from other programs, ready to be copied.
+// Copyable examples of using a bucket from other clients.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf} from "./api.js";
 import {copyButton} from "./copy_button.js";
@@ -14,14 +14,14 @@ export function s3Address() {
   return `${location.protocol}//${location.hostname}:${port}`;
 }
 
-/** Lines for each program, as pairs of what they do and the text. */
+/** The examples for each client, as [description, command] pairs. */
 const PROGRAMS = {
   curl: ({bucket, key, secret}) => {
     const user = key ? ` -u ${secret ? '"$KEY"' : quoted(key)}` : "";
     const address = new URL(pathOf(bucket), document.baseURI).href;
     const file = quoted(`${address}/objects/cat.jpg`);
     return [
-      ...(secret ? [["Tell the shell of the key", `KEY=${quoted(`${key}:${secret}`)}`]] : []),
+      ...(secret ? [["Set the key", `KEY=${quoted(`${key}:${secret}`)}`]] : []),
       ["Upload a file", `curl${user} -T cat.jpg -H 'Content-Type: image/jpeg' ${file}`],
       ["Download it", `curl${user} -o cat.jpg ${file}`],
       ["List the files in a folder", `curl${user} ${quoted(`${address}/objects?prefix=2026/&delimiter=/`)}`],
@@ -29,11 +29,11 @@ const PROGRAMS = {
     ];
   },
   rclone: ({bucket, key, secret, s3}) => [
-    ["Tell rclone of this store, once", `rclone config create dynamo s3 provider=Other endpoint=${s3} region=${REGION} access_key_id=${quoted(key)} secret_access_key=${quoted(secret)}`],
+    ["Configure rclone", `rclone config create dynamo s3 provider=Other endpoint=${s3} region=${REGION} access_key_id=${quoted(key)} secret_access_key=${quoted(secret)}`],
     ["Copy a folder", `rclone copy ./photos ${quoted(`dynamo:${bucket}`)}`],
   ],
   aws: ({bucket, ...access}) => [
-    ["Tell aws of this store", environment(access, {AWS_ENDPOINT_URL: access.s3, AWS_REGION: REGION})],
+    ["Configure aws", environment(access, {AWS_ENDPOINT_URL: access.s3, AWS_REGION: REGION})],
     ["Copy a folder", `aws s3 sync ./photos ${quoted(`s3://${bucket}`)}`],
   ],
   boto3: ({bucket, key, secret, s3}) => [["Store a file from Python", `import boto3
@@ -42,7 +42,7 @@ s3 = boto3.client("s3", endpoint_url="${s3}", region_name="${REGION}",
                   aws_access_key_id=${JSON.stringify(key)}, aws_secret_access_key=${JSON.stringify(secret)})
 s3.upload_file("cat.jpg", ${JSON.stringify(bucket)}, "cat.jpg")`]],
   restic: ({bucket, ...access}) => [
-    ["Tell restic of the key", environment(access)],
+    ["Set the key for restic", environment(access)],
     ["Back up a folder", `restic -r ${quoted(`s3:${access.s3}/${bucket}`)} init\nrestic -r ${quoted(`s3:${access.s3}/${bucket}`)} backup ~/Documents`],
   ],
 };
@@ -52,8 +52,8 @@ const environment = ({key, secret}, more = {}) =>
     .map(([name, value]) => `export ${name}=${quoted(value)}`).join("\n");
 
 /**
- * Return a function that returns the lines for one program, and buttons for the others. `redraw` is
- * called when somebody chooses another one. Without a `secret` the lines have a place for it.
+ * Return a render function for the examples and the client selector. `redraw` is called when the
+ * selection changes. Without `secret`, the examples contain a placeholder.
  */
 export function clientLines({bucket, key, secret}, redraw) {
   const s3 = s3Address();
@@ -69,6 +69,6 @@ export function clientLines({bucket, key, secret}, redraw) {
         <button type="button" aria-pressed=${name === chosen} @click=${choose(name)}>${name}</button>`)}</div>
       ${PROGRAMS[chosen]({bucket, s3, ...access}).map(([text, line]) => html`<p class="command"><span>${text}</span>
         <code>${line}</code> ${copyButton(line)}</p>`)}
-      ${s3 ? nothing : html`<p class="dim">This node does not speak S3. With <code>listen.s3</code> in its configuration, rclone, aws, boto3 and restic work too.</p>`}`;
+      ${s3 ? nothing : html`<p class="dim">This node does not serve S3. With <code>listen.s3</code> in its configuration, rclone, aws, boto3 and restic work too.</p>`}`;
   };
 }

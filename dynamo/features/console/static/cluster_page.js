@@ -1,4 +1,4 @@
-// The Cluster page: is all well, and if not, what is wrong and what to do.
+// The Cluster page: health, ring, traffic, nodes, capacity and recent events.
 import {html} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {clusterRing} from "./cluster_ring.js";
@@ -19,7 +19,7 @@ export function show() {
       <div class="column">
         ${traffic()}${nodesTable()}${deliveriesCard()}${roomCard()}
         <section class="card" aria-labelledby="happened-title">
-          <div class="card-head"><h2 id="happened-title">What happened</h2><a href="#/activity">all</a></div>
+          <div class="card-head"><h2 id="happened-title">Recent events</h2><a href="#/activity">all</a></div>
           ${happenedList(cluster.happened.slice(0, HAPPENED))}
         </section>
       </div>

@@ -1,4 +1,5 @@
-// The live ring of the Cluster page. A sector is a place, a band is a copy, a colour is a state.
+// The ring diagram of the Cluster page. Sectors are partitions, bands are replicas, and colours
+// show their state.
 import {html, nothing, svg} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {cluster} from "./cluster_state.js";
@@ -10,7 +11,7 @@ import {NAMED_MAX, bands, sector} from "./ring_shapes.js";
 import {ringTable} from "./ring_table.js";
 import {explain, hint} from "./ring_words.js";
 
-/** The member and the place that somebody points at. */
+/** The member and the sector under the pointer. */
 const pointed = {name: null, slot: null};
 let drawn = {key: "", places: new Map()};
 
@@ -32,7 +33,7 @@ export function clusterRing() {
   </section>`;
 }
 
-/** Return the share of the moving data that has arrived, from 0 to 1. */
+/** Return the progress of a ring change, from 0 to 1. */
 export function movedShare() {
   const total = countMoving(cluster.ring);
   return total && cluster.change ? Math.max(0, 1 - cluster.change.partitions_left / total) : 0;
@@ -48,7 +49,7 @@ function places(ring, many) {
   return [...drawn.places].map(([kind, path]) => svg`<path class=${`place ${kind}`} d=${path}></path>`);
 }
 
-/** Return a frame around the place that somebody points at. */
+/** Outline the sector under the pointer. */
 function frame(ring) {
   const edges = bands(ring.copies, SHAPE);
   const slots = slotsOf(ring);
@@ -65,7 +66,7 @@ function point(name, slot) {
 const pointNode = name => point(name, null);
 const pointAway = () => point(null, null);
 
-/** Open the page of the node whose tick somebody clicks. A circle is a link by itself. */
+/** Open the page of the node whose tick was clicked. Nodes drawn as circles are already links. */
 function openPointed() {
   if (pointed.name && cluster.members.length > NAMED_MAX) location.hash = `#/node/${encodeURIComponent(pointed.name)}`;
 }

@@ -1,7 +1,6 @@
-// What is known of the cluster. A stream of events from the node keeps it up to date.
-//
-// If the node has no stream to give, the page asks every few seconds instead. The stream is closed
-// while nobody sees the page, because a browser has only six connections to a node for all its tabs.
+// The cluster state, kept current by the node's event stream, or by polling if no stream is
+// available. Hidden pages close the stream, because a browser allows only six connections per node
+// across all tabs.
 import {get, send} from "./api.js";
 import {followEvents} from "./event_stream.js";
 import {byName, meetNodes} from "./ring_shapes.js";
@@ -20,7 +19,7 @@ const SAME_MS = 3000;
 const MEASURE = /[\d.,]+ (s|min|hours?|days?|bytes?|[kMGT]B)\b/g;
 const AWAY = new Set(["dead", "left"]);
 
-/** The latest facts. A field is null until the node has told it. */
+/** The latest state. Fields are null until loaded. */
 export const cluster = {
   name: null,
   node: null,
@@ -30,39 +29,39 @@ export const cluster = {
   partitions: null,
   ring: null,
   traffic: null,
-  /** What happened, the latest first. */
+  /** Events, newest first. */
   happened: [],
-  /** Whether the node has been asked for what happened before the page was opened. */
+  /** True once past events have been requested. */
   hasPast: false,
   /** The traffic of the last seconds, the latest last. */
   history: [],
-  /** Nodes that came back a moment ago, with the number of writes that each other node kept. */
+  /** Nodes that just came back up, with the number of hints that each other node held. */
   returned: new Map(),
   /** The version of the node, and whether the page comes from an older or newer one. */
   version: null,
   outdated: false,
-  /** Why the node does not answer, or "" while it does. */
+  /** The connection error, or "" while the node responds. */
   lost: "",
-  /** When the node last said something, in milliseconds of the browser's clock. */
+  /** The browser time of the node's last response, in milliseconds. */
   heard: 0,
   /** Milliseconds by which the node's clock is ahead of the browser's. */
   ahead: 0,
 };
 
 const listeners = new Set();
-/** Ends the stream. Null if there is none. */
+/** The function that closes the stream, or null. */
 let stream = null;
-/** How far the events are known. So a page that was hidden gets what it missed, also that a node has left. */
+/** The last event id, so that a page that was hidden receives the events it missed. */
 const seen = {id: null};
 let streamAfter = 0;
 let isConnected = false;
-/** The first question for the ring. It does not wait for the stream, which saves a round trip. */
+/** The first ring request. It does not wait for the stream, which saves a round trip. */
 let firstRing = null;
 let asked = 0;
 let asking = false;
 let doubtful = false;
 
-/** Call `listener` whenever a fact has changed, and every second for texts such as "41 s ago". */
+/** Call `listener` on every state change, and every second for texts such as "41 s ago". */
 export function onChange(listener) {
   listeners.add(listener);
 }
@@ -74,17 +73,16 @@ function changed() {
 /** Return the time of the node's clock, in milliseconds since the epoch. */
 export const now = () => Date.now() + cluster.ahead;
 
-/** Return the member with a name, or undefined. */
 export const memberNamed = name => cluster.members.find(member => member.name === name);
 
-/** Read all facts and follow the node's events while the page is visible. */
+/** Load the state, and follow the node's events while the page is visible. */
 export function connect() {
   if (isConnected) return;
   isConnected = true;
   document.addEventListener("visibilitychange", () => {
     if (document.hidden) return hangUp();
     follow();
-    readPast(); // The node may have no stream to give now.
+    readPast(); // The stream may be unavailable.
   });
   setInterval(tick, TICK_MS);
   firstRing = readRing();
@@ -153,14 +151,17 @@ const EVENTS = {
   happened: told => addHappened([told]),
 };
 
-/** Return true if two events are one. Each process of a node sees a thing at a moment of its own. */
+/**
+ * Return true for duplicate events. Each process of a node records an event at a slightly different
+ * time.
+ */
 function isSame(one, other) {
   if (one.at === other.at) return one.text === other.text;
   const gist = ({text}) => text.replace(MEASURE, "");
   return one.kind === other.kind && (one.isPast || other.isPast) && Math.abs(Date.parse(one.at) - Date.parse(other.at)) < SAME_MS && gist(one) === gist(other);
 }
 
-/** Add events to those that are known. The stream and the answer about the past may both have one. */
+/** Merge events into the list. The stream and the history may overlap. */
 function addHappened(events) {
   const isKnown = event => cluster.happened.some(known => isSame(known, event));
   const added = events.filter(event => !isKnown(event));
@@ -194,7 +195,7 @@ function takeProblems(told) {
   cluster.partitions = told.partitions;
 }
 
-// Questions, for what the stream does not tell, and for when there is none.
+// Polling, for data that the stream lacks and for when it is unavailable.
 
 function answered() {
   doubtful = false;
@@ -202,7 +203,7 @@ function answered() {
   cluster.lost = "";
 }
 
-/** Ask the node if there is no stream, if the ring changes, or if the node has been silent. */
+/** Poll the node if there is no stream, the ring is changing, or the stream is idle. */
 async function ask() {
   const pause = cluster.members.length > MANY_MEMBERS ? ASK_MANY_MS : ASK_MS;
   const silent = doubtful || Date.now() - cluster.heard > SILENT_MS;
@@ -232,7 +233,7 @@ function setClock(response) {
 }
 
 function lose(error) {
-  cluster.lost = error.name === "TimeoutError" ? "The node does not answer." : error.message;
+  cluster.lost = error.name === "TimeoutError" ? "The node is not responding." : error.message;
 }
 
 async function readAll() {
@@ -249,7 +250,7 @@ async function readAll() {
   }
 }
 
-/** Read the ring after an event about it, unless the first answer is that ring. */
+/** Reload the ring after a ring event, unless the first request returned that version. */
 async function renewRing({version, stage}) {
   const first = firstRing;
   firstRing = null;
@@ -259,7 +260,7 @@ async function renewRing({version, stage}) {
 
 async function readRing() {
   const ring = await get("v1/ring").catch(() => null);
-  // A small cluster has fewer copies than it wants.
+  // A small cluster has fewer replicas than configured.
   if (ring) cluster.ring = {...ring, copies: Math.max(...ring.owners.map(row => row.length))};
   changed();
 }

@@ -3,7 +3,7 @@ import {html} from "./vendor/lit-html.js";
 
 const SAID_MS = 2000;
 
-/** Return a button that copies `text`, and says so for a moment. */
+/** Render a button that copies `text` and briefly confirms it. */
 export function copyButton(text, label = "Copy") {
   return html`<button type="button" @click=${event => copy(text, event.currentTarget)}>${label}</button>`;
 }

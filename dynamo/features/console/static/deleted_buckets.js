@@ -9,7 +9,7 @@ import {seesCluster} from "./session.js";
 const PATH = "v1/deleted-buckets";
 const SHOWN = 100;
 
-/** The node's last answer, or null if the visitor cannot get one. */
+/** The last response, or null if the user may not list deleted buckets. */
 let retained = null;
 
 export async function loadDeletedBuckets() {

@@ -1,4 +1,4 @@
-// What was deleted in the open folder, in a bucket with versioning, with buttons that bring it back.
+// Lists and restores the deleted files of the open folder in a versioned bucket.
 import {html, nothing} from "./vendor/lit-html.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
@@ -9,7 +9,7 @@ import {count, day, names} from "./format.js";
 import {askToRestore, restoreFile} from "./restore.js";
 import {may} from "./session.js";
 
-/** A list of at most so many rows is open from the beginning. */
+/** Lists of up to this many rows start expanded. */
 const FEW = 3;
 const SHOWN = 200;
 

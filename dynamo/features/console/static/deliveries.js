@@ -1,4 +1,4 @@
-// What is sent where: webhooks and mirrors, how far behind each is, and what failed.
+// The status of webhooks and mirrors: targets, lag and failures.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
 import {now} from "./cluster_state.js";
@@ -7,19 +7,19 @@ import {readable} from "./file_names.js";
 import {count, duration, files, names} from "./format.js";
 
 const FRESH_MS = 3000;
-/** A cluster that sends nothing is asked less often. */
+/** The polling interval when there are no deliveries. */
 const IDLE_MS = 15000;
 const FEW = 5;
 const MANY = 200;
 const DAY_MS = 86400000;
-/** The states, those that need somebody first, each with the class of its dot. */
+/** The CSS class of each state's dot, most urgent state first. */
 const DOTS = {failing: "full", unserved: "full", unknown: "silent", sending: "joining", current: "well"};
 
-/** What was last told under `path`. */
+/** The last response for `path`. */
 let known = {path: null};
 let listed = FEW;
 
-/** Return the deliveries that a path lists. While somebody calls this, the node is asked again. */
+/** Return the cached deliveries at `path`, and refresh them when due. */
 function follow(path) {
   if (path !== known.path) known = {path, deliveries: [], error: null, isDue: true};
   if (known.isDue) refresh(known);
@@ -44,7 +44,7 @@ async function refresh(mine) {
 const rank = ({state, refused}) => Object.keys(DOTS).indexOf(state) * 2 + !refused;
 const byNeed = (a, b) => rank(a) - rank(b) || a.bucket.localeCompare(b.bucket) || a.target.localeCompare(b.target);
 
-/** Return the card of the Cluster page, or nothing if no bucket is sent anywhere. */
+/** Render the Cluster page's card, if any bucket has a webhook or mirror. */
 export function deliveriesCard() {
   const all = follow("v1/deliveries");
   if (!all.length) return nothing;
@@ -53,7 +53,7 @@ export function deliveriesCard() {
     redraw();
   };
   return html`<section class="card" aria-labelledby="deliveries-title">
-    <div class="card-head"><h2 id="deliveries-title">Sent elsewhere</h2><span class="dim">webhooks and mirrors</span></div>
+    <div class="card-head"><h2 id="deliveries-title">Deliveries</h2><span class="dim">webhooks and mirrors</span></div>
     ${list(all.slice(0, listed))}
     ${all.length > listed ? html`<div class="pager"><button @click=${more}>Show more (${count(all.length - listed)})</button></div>` : nothing}
   </section>`;
@@ -65,20 +65,20 @@ export function deliveriesOf(bucket, kind) {
   return all.length ? list(all) : nothing;
 }
 
-/** Ask the node at the next drawing, because somebody may have added or ended a delivery. */
+/** Reload at the next render, after a webhook or mirror was added or removed. */
 export function askAgain() {
   known = {...known, isDue: true};
 }
 
 const list = deliveries => html`<ul class="deliveries">${deliveries.map(item)}</ul>
-  ${known.error ? html`<p class="warn">This may be old. ${known.error.message}</p>` : nothing}`;
+  ${known.error ? html`<p class="warn">This may be out of date. ${known.error.message}</p>` : nothing}`;
 
 function item(delivery) {
   const {bucket, kind, target, title, address, state, refused} = delivery;
   const from = html`<a href=${`#/settings/${encodeURIComponent(bucket)}`}><bdi>${readable(bucket)}</bdi></a>`;
   const to = html`<b><bdi>${readable(title || target)}</bdi></b>`;
   return html`<li><i class=${`state ${refused ? "full" : DOTS[state]}`}></i><div>
-    <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} tells its changes to the webhook ${to}`}
+    <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} sends its events to the webhook ${to}`}
       <bdi class="dim">${readable(address)}</bdi></p>
     <p class="dim">${progress(delivery)}</p>
     ${failures(delivery).map(text => html`<p class="warn">${text}</p>`)}
@@ -88,29 +88,29 @@ function item(delivery) {
 const quoted = word => /^[\w.+=:,@%/-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
 const examples = (keys, total) => total > keys.length ? `${keys.map(readable).join(", ")} and others` : names(keys.map(readable));
 
-/** Return why a mirror leaves copies alone, and the two ways to go on. */
+/** Explain why a mirror holds back files, and the two ways to resume it. */
 function holding({bucket, mirror, held, held_keys: keys, has_more_held: hasMore, is_stopped: isStopped}) {
   const which = html`${hasMore ? "at least " : ""}${files(held)}: <bdi>${examples(keys, held)}</bdi>`;
   const command = `dynamo mirror resume ${quoted(bucket)} ${quoted(mirror)}`;
   return html`<p class="warn">${isStopped
-    ? html`The other side is ahead in ${which}. This side has lost what it once sent. No copy is replaced or deleted now.`
-    : html`The other side has contents that this side does not know, in ${which}. They may be the last copies, so they stay.`}</p>
-    <p>To bring these files here: <code>${command} --fetch</code></p>
-    <p>To give them up: <code>${command} --overwrite</code></p>`;
+    ? html`The target is ahead in ${which}. This cluster has lost data that it sent earlier. No copy is replaced or deleted now.`
+    : html`The target has data that this cluster lacks, in ${which}. They may be the last copies, so they are kept.`}</p>
+    <p>To fetch these files: <code>${command} --fetch</code></p>
+    <p>To discard them: <code>${command} --overwrite</code></p>`;
 }
 
 const since = ms => duration(Math.max(0, now() - ms) / 1000);
 const changes = number => `${count(number)} change${number === 1 ? "" : "s"}`;
 
-/** Return sentences on how far a delivery is. */
+/** Describe the progress of a delivery. */
 function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success, held, is_stopped: isStopped}) {
   if (state === "unserved") return "Nothing is sent.";
-  if (state === "unknown") return "The node that sends it has not said how far it is.";
+  if (state === "unknown") return "The sending node has not reported its progress.";
   const done = sent ? `${changes(sent)} sent${success ? `, the last ${since(success)} ago` : ""}.` : "Nothing was sent yet.";
-  if (held) return `${isStopped ? "Stopped" : "It holds back files"}. ${done}`;
-  if (state === "sending" && !waiting && !hasMore) return `It compares both sides. ${done}`;
+  if (held) return `${isStopped ? "Stopped" : "Holding back files"}. ${done}`;
+  if (state === "sending" && !waiting && !hasMore) return `Comparing source and target. ${done}`;
   if (state === "current") return `Up to date. ${done}`;
-  const left = waiting ? `${hasMore ? "more than " : ""}${changes(waiting)} to send` : "changes wait";
+  const left = waiting ? `${hasMore ? "more than " : ""}${changes(waiting)} to send` : "changes pending";
   return `${behind >= 1 ? `${duration(behind)} behind` : "Sending"}: ${left}. ${done}`;
 }
 
@@ -118,11 +118,11 @@ function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, la
 function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap,
   has_more_refused: hasMore, missed_ms: missed, omissions}) {
   return [
-    failing && html`It has failed for ${since(failing)}, and is tried again. <bdi>${readable(error)}</bdi>`,
+    failing && html`It has failed for ${since(failing)}, and is being retried. <bdi>${readable(error)}</bdi>`,
     state === "unserved" && "No node that is up knows this target.",
-    refused && html`It refuses ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
+    refused && html`The target rejects ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
     gap && now() - gap < DAY_MS && `It was too far behind ${since(gap)} ago, and may have missed deletes.`,
-    missed && now() - missed < DAY_MS && `Copies were missing there ${since(missed)} ago. They are sent again.`,
+    missed && now() - missed < DAY_MS && `Copies were missing on the target ${since(missed)} ago. They are sent again.`,
     omissions?.length && `Some copies lack ${names(omissions)}.`,
   ].filter(Boolean);
 }

@@ -1,4 +1,4 @@
-// The bar of the demo, with buttons that break nodes. Nodes outside of a demo have no such thing.
+// The demo's fault injection bar. It is never shown on a real cluster.
 import {html, nothing} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {get, post} from "./api.js";
@@ -52,7 +52,7 @@ async function ask() {
   return demo;
 }
 
-/** Ask once if this is a demo, and if so, again every second. */
+/** Check once whether this is a demo, and if so, poll every second. */
 async function watch() {
   if (await ask()) setInterval(() => document.hidden || ask(), ASK_MS);
 }

@@ -1,5 +1,4 @@
-// Questions to people, in a dialog of the browser. It keeps the focus inside, ends with Escape, and
-// gives the focus back.
+// Modal forms, built on the native dialog element, which handles focus and Escape.
 import {html, nothing, render} from "./vendor/lit-html.js";
 
 let dialogs = 0;
@@ -37,7 +36,7 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
     } catch (error) {
       Object.assign(state, {error: error.message, isBusy: false});
       draw();
-      if (!dialog.open) open(); // Somebody has closed it meanwhile, and would never hear of the error.
+      if (!dialog.open) open(); // The user closed the dialog and would miss the error.
       dialog.querySelector(".buttons").scrollIntoView({block: "nearest"}); // A long form would hide it.
     }
   };
@@ -68,9 +67,9 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
   return {draw, close: () => dialog.close(), isOpen: () => dialog.open};
 }
 
-/** If what had the focus is gone after the next drawing, give it to the page's heading. */
+/** Focus the page heading if the next render removes the focused element. */
 export function keepFocus(next = () => document.querySelector("main h1")) {
-  // The first frame may still wait for the drawing, the second one comes after it.
+  // The first frame may precede the render; the second always follows it.
   requestAnimationFrame(() => requestAnimationFrame(() => {
     const focused = document.activeElement;
     if (focused === document.body || !focused.checkVisibility()) (next() ?? document.querySelector("main h1"))?.focus();

@@ -1,4 +1,4 @@
-// Draws the console when something has changed.
+// Schedules rendering of the console.
 
 let draw = () => {};
 let waiting = false;
@@ -8,7 +8,7 @@ export function drawWith(draws) {
   draw = draws;
 }
 
-/** Draw the page again before the next frame. Many calls cost one drawing. */
+/** Render before the next frame. Repeated calls are coalesced. */
 export function redraw() {
   if (waiting) return;
   waiting = true;

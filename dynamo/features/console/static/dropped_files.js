@@ -1,6 +1,6 @@
-// Files that somebody drops onto the page or chooses in a dialog, also whole folders.
+// Reads files and directories from drag and drop, or from a file picker.
 
-/** Files that are read from folders before the page may draw again. */
+/** The number of entries read between renders. */
 const AT_ONCE = 40;
 
 /**

@@ -1,18 +1,15 @@
-// A stream of server-sent events. The browser's own `EventSource` cannot send the visitor's credential.
+// A stream of server-sent events. The browser's own `EventSource` cannot send the user's credential.
 import {ask, errorOf} from "./api.js";
 
 const AGAIN_MS = 2000;
-/** A node says something at least every 20 seconds. After this time without a word the connection is dead. */
+/** The idle timeout. A node sends a heartbeat at least every 20 seconds. */
 const QUIET_MS = 45000;
 
 /**
- * Follow the events at `path`. `handlers` has a function for the data of each kind of event.
- *
- * `seen.id` is the id of the last event that was handled, null before the first. If the caller keeps `seen`
- * for its next stream, that one goes on where this one ended.
- *
- * If the stream breaks, `lost()` is called, and the stream is opened again. If the node refuses it,
- * `refused()` is called, and that is the end. Return a function that closes the stream.
+ * Subscribe to the events at `path`, and return a function that closes the stream. `handlers` maps
+ * event types to functions. `seen.id` tracks the last event id, so a later stream with the same
+ * `seen` resumes there. On a disconnect, call `lost()` and reconnect. On an error response, call
+ * `refused()` and stop.
  */
 export function followEvents(path, handlers, {seen, lost, refused}) {
   const stop = new AbortController();
@@ -38,7 +35,7 @@ export function followEvents(path, handlers, {seen, lost, refused}) {
           errorOf(response.status, await response.json().catch(() => null));
           return signal.aborted || refused();
         }
-        // A mistake in a handler must not end the stream.
+        // An exception in a handler must not end the stream.
         for await (const event of read(response.body, heard)) queueMicrotask(() => take(event));
       } catch {
         if (signal.aborted) return;

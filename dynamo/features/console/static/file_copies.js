@@ -1,4 +1,4 @@
-// Where each copy of the open file is, asked from the nodes themselves every few seconds.
+// The replicas of the open file, polled from the nodes every few seconds.
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
@@ -7,12 +7,12 @@ import {fileRing} from "./ring.js";
 
 const ASK_MS = 3000;
 
-/** The answer of the nodes, null until it is here, and why there is none. */
+/** The last response (null until loaded) and the last error. */
 const known = {told: null, error: ""};
 
 /**
- * Ask the nodes for the copies of a file again and again, until `signal` is aborted. Call `changed` if
- * somebody writes or deletes the file meanwhile.
+ * Poll a file's replicas until `signal` is aborted. Call `changed` if the file is written or
+ * deleted.
  */
 export async function followCopies(bucket, key, signal, changed) {
   Object.assign(known, {told: null, error: ""});
@@ -37,17 +37,14 @@ function versionsOf({replicas}) {
   return [...new Set(replicas.flatMap(({versions}) => versions.map(({id}) => id)))].sort().join();
 }
 
-/**
- * Return a sentence for each node that should have a copy, and for others that have one, as a list of
- * `{name, state, text, keeper}`. `told` is the answer of `locate`.
- */
+/** Return `{name, state, text, keeper}` for each owner, from the result of `locate`. */
 export function describeCopies({preference, replicas, large}) {
   const byName = new Map(replicas.map(replica => [replica.name, replica]));
   const newest = new Set();
   for (const {versions} of replicas) for (const {id} of versions) newest.add(id);
   for (const {versions, context} of replicas) {
     const has = new Set(versions.map(({id}) => id));
-    // A node that knows of a version and does not have it has seen it replaced.
+    // A sibling that a node's context covers but the node lacks has been superseded.
     for (const id of newest) if (!has.has(id) && isCovered(id, context)) newest.delete(id);
   }
   const keeperOf = name => replicas.find(({hint_for: kept}) => kept.includes(name))?.name;
@@ -55,19 +52,19 @@ export function describeCopies({preference, replicas, large}) {
     const replica = byName.get(name);
     const keeper = keeperOf(name);
     if (!replica || replica.error || ["dead", "left"].includes(replica.liveness)) {
-      const text = replica?.liveness === "alive" ? "does not answer" : "is away";
+      const text = replica?.liveness === "alive" ? "is not responding" : "is down";
       return {name, state: "away", text, keeper};
     }
     const has = replica.versions.filter(({id}) => newest.has(id)).length;
-    if (has === newest.size && has && hasOnlyRecord({large}, name)) return {name, state: "has", text: "has its record"};
-    if (has === newest.size && has) return {name, state: "has", text: has > 1 ? `has ${has === 2 ? "both" : `all ${has}`} versions` : "has it"};
+    if (has === newest.size && has && hasOnlyRecord({large}, name)) return {name, state: "has", text: "has metadata only"};
+    if (has === newest.size && has) return {name, state: "has", text: has > 1 ? `has ${has === 2 ? "both" : `all ${has}`} siblings` : "has a replica"};
     if (isDeleted({replicas})) return {name, state: "late", text: "has no current version"};
-    const text = replica.versions.length ? "has an older version, and gets the new one" : "has no copy yet";
+    const text = replica.versions.length ? "has a stale replica, which will be repaired" : "has no replica yet";
     return {name, state: "late", text, keeper};
   });
 }
 
-/** Return true if the nodes know a file, and none has a version of it. */
+/** Return true if the nodes hold only tombstones of a file. */
 export const isDeleted = ({replicas}) =>
   replicas.every(({versions}) => !versions.length) && replicas.some(({context}) => Object.keys(context ?? {}).length);
 
@@ -76,21 +73,21 @@ function isCovered(id, context) {
   return (context[id.slice(0, dot)] ?? 0) >= Number(id.slice(dot + 1));
 }
 
-/** Return the list of the open file's copies. */
+/** Render the replicas of the open file. */
 export function copies() {
   const {told, error} = known;
   if (error) return html`<p class="notice bad">${error}</p>`;
   if (!told) return nothing;
-  return html`<div class="row"><h3>Where it is</h3><span class="dim">live, from every copy</span></div>
+  return html`<div class="row"><h3>Replicas</h3><span class="dim">live, from every owner</span></div>
     ${ringOf(told)}${holders(told)}`;
 }
 
-/** Return the ring with the copies of a file. Visitors who may not see the cluster get nothing. */
+/** Render a file's ring diagram, if the user may see the cluster. */
 export const ringOf = told =>
   (cluster.ring ? fileRing({ring: cluster.ring, members: cluster.members, ...told}) : nothing);
 
-/** Return the owners of a file as a list, each with what it has, and then the holders of its fragments. */
+/** List a file's owners with their replica states, followed by its fragment holders. */
 export const holders = told => html`<ol class="holders">${describeCopies(told).map(({name, state, text, keeper}, at) => html`<li>
   <i class=${state === "has" ? "" : "none"}>${at + 1}</i>
-  <span><b>${name}</b> ${text}${keeper ? html`; <b>${keeper}</b> keeps its copy meanwhile` : nothing}</span></li>`)}</ol>
+  <span><b>${name}</b> ${text}${keeper ? html`; <b>${keeper}</b> holds a hint for it` : nothing}</span></li>`)}</ol>
   ${fragmentLists(told)}`;

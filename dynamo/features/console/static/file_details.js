@@ -1,4 +1,4 @@
-// The open file: a look into it, what one can do with it, its properties, and its copies.
+// The panel of the open file: preview, actions, properties and replicas.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ask, errorOf, get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
@@ -28,7 +28,7 @@ const TOLD = {
 const EXACT = {dateStyle: "medium", timeStyle: "medium"};
 const META = "x-dynamo-meta-";
 
-/** The open file. `file` is null until its properties are read, `versions` unless there are several. */
+/** The open file. `file` is null until loaded. `versions` is null unless there are siblings. */
 const opened = {bucket: "", key: null, file: null, versions: null, context: "", error: null, stop: null};
 
 /** Open a file, unless it is open already. A key of null closes the open one. */
@@ -42,7 +42,7 @@ export function openFile(bucket, key) {
   keepFocus(() => document.querySelector("#file"));
 }
 
-/** Read the open file's properties and copies. */
+/** Load the open file's properties and replicas. */
 export async function readFile() {
   opened.stop?.abort();
   const {signal} = (opened.stop = new AbortController());
@@ -82,11 +82,11 @@ async function readVersion(bucket, key, version, signal) {
   const path = `${pathOf(bucket, key)}?version=${encodeURIComponent(version.id)}`;
   const link = await linkFor(bucket, key, path, version.id);
   const response = await ask("HEAD", path, {signal});
-  if (!response.ok) await get(path, {signal}); // Only the answer to a GET says why.
+  if (!response.ok) await get(path, {signal}); // Only a GET response has the error message.
   return {...version, ...describe(key, path, link, response)};
 }
 
-/** Return what the headers of a response say about a file. The browser itself can load `link`. */
+/** Extract a file's metadata from response headers. `link` is a URL that needs no credential. */
 function describe(key, path, link, {headers}) {
   const type = headers.get("Content-Type") ?? "";
   const more = [];
@@ -141,7 +141,7 @@ function one(file) {
     ${fileTags(bucket, key)}`;
 }
 
-/** Return all that is known of a file, folded until somebody opens it. */
+/** Render a file's metadata, collapsed by default. */
 function properties(file) {
   return html`<details><summary>Properties</summary><dl>
       <dt>Size</dt><dd>${count(file.size)} bytes</dd>

@@ -1,4 +1,4 @@
-// The versions that a bucket with versioning keeps of the open file. Each can be opened and restored.
+// The version history of the open file, with preview and restore.
 import {html, nothing} from "./vendor/lit-html.js";
 import {encodeKey, get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
@@ -15,7 +15,7 @@ const PAGE = 20;
 /** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
 const past = {bucket: "", key: null, versions: [], next: null, author: null, shown: null, news: null, isBusy: false};
 
-/** Return true if the newest version of the open file says that it was deleted. */
+/** Return true if the newest version of the open file is a delete marker. */
 export const wasDeleted = () => past.versions[0]?.deleted ?? false;
 
 /** Return who has stored the open file, if that is known. */
@@ -25,7 +25,7 @@ export const currentAuthor = () => past.author;
 export async function readHistory(bucket, key, after = "") {
   if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, shown: null, news: null});
   if (key === null || session.client === "nobody") return;
-  // The visitor may lack the right to list versions, and a node of an earlier release has no such route.
+  // The user may lack permission to list versions, and older releases have no such route.
   const told = await get(`${pathOf(bucket)}/versions/${encodeKey(key)}?limit=${PAGE}&start_after=${after}`).catch(() => null);
   if (!told || bucket !== past.bucket || key !== past.key) return;
   if (!after) past.author = told.versions[0]?.author;
@@ -88,12 +88,12 @@ async function restore(version, changed) {
   past.isBusy = true;
   redraw();
   const news = await restoreFile(bucket, key, version.id).then(
-    remarks => ({text: `The file is again as it was at ${time(version.modified)}. ${remarks}`.trim()}),
+    remarks => ({text: `Restored the version of ${time(version.modified)}. ${remarks}`.trim()}),
     error => ({text: error.message, isBad: true}));
   past.isBusy = false;
   if (bucket !== past.bucket || key !== past.key) return;
   Object.assign(past, {news, shown: null});
-  // The rows move down, so the button that has the focus would stand for another version.
+  // The rows shift down, so the focused button would refer to another version.
   document.querySelector("#history")?.focus();
   changed();
   keepFocus();

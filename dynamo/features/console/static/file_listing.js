@@ -7,25 +7,28 @@ import {session} from "./session.js";
 
 /** Rows of a page. More would make the page slow, and nobody reads them. */
 const PAGE_ROWS = 200;
-/** Rows that the node sends at most. */
+/** The node's maximum page size. */
 const ASKED_MAX = 1000;
 const REFRESH_MS = 2000;
-/** Requests that look for deleted files, each among 1,000 versions. */
+/** The maximum number of requests for deleted files. Each scans 1,000 versions. */
 const LOOKS_MAX = 5;
 
 /** The open folder. A bucket of "" means that none is open. */
 export const listing = {
   bucket: "",
   folder: "",
-  /** Only names that go on like this are listed. */
+  /** The name filter: a prefix within the folder. */
   begin: "",
   /** The order of the rows. It stays when another folder is opened. */
   order: BY_NAME,
-  /** For any order but the store's: `{rows, last}`, the rows of all pages by name. If the folder has more, `last` is the last name read. */
+  /**
+   * For client-side sorting: `{rows, last}`, all loaded rows in name order. `last` is the last name
+   * loaded if the folder has more.
+   */
   read: null,
-  /** Where the pages up to this one begin: after a name, or in another order at the number of a row. */
+  /** The start of each page up to this one: a name, or a row index with client-side sorting. */
   starts: [""],
-  /** The rows: folders, then files. Null until the first answer. */
+  /** The rows: folders, then files. Null until loaded. */
   rows: null,
   /** Where the next page begins, null on the last page. */
   next: null,
@@ -52,14 +55,14 @@ export function openFolder(bucket, folder) {
   Object.assign(listing, {bucket, folder, begin: "", starts: [""], read: null, rows: null, next: null, error: null, deleted: [], news: null});
   listing.selected.clear();
   request?.abort();
-  // A link of the list may have led here. It is gone now, so the first row of the new list takes over.
+  // The focused link is about to be removed, so the first row of the new list gets the focus.
   const isFromList = document.activeElement.closest(".list") !== null;
   if (bucket) load().then(() => isFromList && keepFocus(firstRow));
 }
 
 const firstRow = () => document.querySelector(".list tbody a") ?? document.querySelector("main h1");
 
-/** Forget the open folder, so that it is read anew when it is opened again. */
+/** Discard the listing, so that the folder is reloaded when next opened. */
 export function closeFolder() {
   openFolder("", "");
 }
@@ -84,7 +87,7 @@ export function previousPage() {
   turnTo(listing.starts.slice(0, -1));
 }
 
-/** Show another page from its beginning. The buttons that lead there are at the end of the list. */
+/** Show another page and scroll to its top, because the pager is below the list. */
 async function turnTo(starts) {
   await goTo(starts);
   document.querySelector(".list")?.scrollIntoView();
@@ -106,7 +109,7 @@ function showSorted() {
   listing.next = start + PAGE_ROWS < read.rows.length ? start + PAGE_ROWS : null;
 }
 
-/** Return the rows of one answer of the node, and the name after which the next ones come. */
+/** Fetch one page of rows, and the cursor for the next. */
 async function readRows(bucket, prefix, after, limit, signal) {
   const asked = new URLSearchParams({prefix, delimiter: "/", start_after: after, limit});
   const {prefixes, objects, next} = await get(`${pathOf(bucket)}/objects?${asked}`, {signal});
@@ -114,7 +117,7 @@ async function readRows(bucket, prefix, after, limit, signal) {
   return {rows: [...prefixes.map(name => ({name, isFolder: true})), ...objects.map(file => ({...file, name: file.key}))], next};
 }
 
-/** Read as much of a folder as is sorted. */
+/** Fetch up to `SORTED_MAX` rows for client-side sorting. */
 async function readToSort(bucket, prefix, signal) {
   const rows = [];
   let last = "";
@@ -163,7 +166,7 @@ async function loadDeleted(bucket, prefix, signal) {
       files.push(...told.objects.map(file => ({...file, name: file.key})));
     }
   } catch {
-    return; // The visitor may lack the right to list versions, and a node of an earlier release has no such route.
+    return; // The user may lack permission to list versions, and older releases have no such route.
   }
   if (signal.aborted) return;
   files.sort((a, b) => Date.parse(b.deleted) - Date.parse(a.deleted));
@@ -186,7 +189,7 @@ export function refreshSoon(bucket) {
   }, REFRESH_MS);
 }
 
-/** Select a row, or end its selection. With `range` do the same for all rows since the last one. */
+/** Select or deselect a row. With `range`, include all rows back to the last one clicked. */
 export function select(name, on, range = false) {
   const names = listing.rows.map(row => row.name);
   const here = names.indexOf(name);

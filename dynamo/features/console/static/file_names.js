@@ -2,26 +2,26 @@
 // The pages show the part of a name up to a slash as a folder.
 import {html} from "./vendor/lit-html.js";
 
-/** Characters that would be invisible, or would turn the text around them. */
+/** Invisible and bidirectional control characters. */
 const HIDDEN = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
 
 const SIGNS = {"\n": "↵", "\t": "⇥"};
 
 /**
- * Return a name with a visible sign for each hidden character, such as ↵ for a line end, and for a space
- * at its beginning or end. So no two names look the same because of these.
+ * Make hidden characters and leading or trailing spaces visible, so that different names look
+ * different.
  */
 export function readable(name) {
   return withSigns(name).replace(/^ | $/g, "␣");
 }
 
-/** Return text with a visible sign for each hidden character. A sentence may have a file's name in it. */
+/** Replace hidden characters with visible symbols, such as ↵ for a newline. */
 export function withSigns(name) {
   const code = hidden => hidden.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
   return name.replace(HIDDEN, hidden => SIGNS[hidden] ?? `[U+${code(hidden)}]`);
 }
 
-/** Letters at the end of a name that stay in sight. Names often differ only there. */
+/** The number of trailing characters that are never elided. Names often differ only there. */
 const END_LETTERS = 16;
 const letters = new Intl.Segmenter();
 
@@ -57,14 +57,14 @@ export function linkTo(bucket, name = "", isFile = false) {
   return ["#/files", ...[bucket, ...parts].map(encodeURIComponent)].join("/");
 }
 
-/** Return what an address made by `linkTo` names. `path` has its decoded parts. */
+/** Parse the decoded segments of a URL built by `linkTo`. */
 export function readLink([bucket = "", ...parts]) {
   const name = parts.join("/");
   const isFile = Boolean(parts.at(-1));
   return {bucket, folder: folderOf(name), key: isFile ? name : null};
 }
 
-/** Return the folders on the way to `folder`, the outermost first. */
+/** Return `folder` and its ancestors, outermost first. */
 export function foldersTo(folder) {
   const found = [];
   for (let end = folder.indexOf("/"); end >= 0; end = folder.indexOf("/", end + 1)) {
@@ -73,7 +73,7 @@ export function foldersTo(folder) {
   return found;
 }
 
-/** Return a text as one word for a shell. */
+/** Quote a string for a shell. */
 export function quoted(text) {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }

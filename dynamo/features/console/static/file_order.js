@@ -2,7 +2,7 @@
 //
 // The store lists names only from A to Z. For any other order the page reads the folder and sorts it.
 
-/** Names that are read for another order. Each thousand takes a request. */
+/** The maximum number of rows sorted in the browser. Each thousand takes one request. */
 export const SORTED_MAX = 10000;
 
 /** The order in which the store lists. */
@@ -17,7 +17,7 @@ export function nextOrder(order, by) {
 
 const VALUES = {name: (row, at) => at, size: row => row.size ?? 0, modified: row => Date.parse(row.modified) || 0};
 
-/** Return rows that came by name in another order. Folders have no size and no time, and stay first. */
+/** Sort rows that are in name order. Folders stay first. */
 export function inOrder(rows, {by, isDescending}) {
   const sign = isDescending ? -1 : 1;
   return rows.map((row, at) => ({row, value: VALUES[by](row, at), group: row.isFolder ? 0 : 1}))

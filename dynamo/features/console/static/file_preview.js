@@ -1,5 +1,5 @@
-// A look into a file. Nothing that is stored can run a script here: pictures are only shown as
-// pictures, texts as plain text, PDF files only by the browser's own viewer, and HTML files not at all.
+// File previews. Stored content can never run scripts here: images are shown only as images, text
+// as plain text, PDFs in the browser's viewer, and HTML not at all.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ApiError, send} from "./api.js";
 import {keepFocus} from "./dialog.js";
@@ -24,16 +24,16 @@ export function kindOf(name, type = "") {
   if (/html/.test(type)) return "none";
   if (/pdf/.test(type)) return "pdf";
   if (["image", "audio", "video"].includes(family)) return family;
-  // Clients such as curl do not say what they send.
+  // Clients such as curl send no meaningful Content-Type.
   return Object.keys(BY_ENDING).find(kind => BY_ENDING[kind].test(name)) ?? "text";
 }
 
-/** Read the beginning of a text. Return null if the file is no text. */
+/** Read the start of a text file. Return null for a binary file. */
 export async function readText(path, bytes, signal) {
   if (!bytes) return "";
   const headers = {Range: `bytes=0-${TEXT_BYTES - 1}`};
   const response = await send("GET", path, {headers, signal});
-  if (response.status === 200 && bytes > TEXT_BYTES) throw new ApiError(0, "", "The node sent no part of it.");
+  if (response.status === 200 && bytes > TEXT_BYTES) throw new ApiError(0, "", "The node ignored the range request.");
   const data = await response.arrayBuffer();
   try {
     // With `stream`, a letter that is cut off at the end is left out and is no error.
@@ -61,12 +61,14 @@ export function preview(file) {
     ${file.size > TEXT_BYTES ? html`<p class="dim">These are the first 64 kB of ${size(file.size)}.</p>` : nothing}`;
 }
 
-/** The PDF file that is shown: its `id`, and its `address` or an `error`, if it is here. */
+/** The displayed PDF: its `id` and, once loaded, its `address` or an `error`. */
 let shownPdf = {};
 
 const idOf = ({path, etag}) => `${path} ${etag}`;
 
-/** Return a PDF file, or the button that shows it. A viewer is a large program, so it gets no file unasked. */
+/**
+ * Render a PDF, or a button to show it. PDF viewers have a large attack surface, so this is opt-in.
+ */
 function pdf(file) {
   const {address, error} = shownPdf.id === idOf(file) ? shownPdf : {error: ""};
   if (address) return html`<iframe class="preview" title="Preview" src="${address}#navpanes=0&view=FitH"></iframe>`;
@@ -74,14 +76,14 @@ function pdf(file) {
   return html`<div class="links"><button @click=${() => showPdf(file)}>Show the PDF</button> <span class="warn" role="status">${error}</span></div>`;
 }
 
-/** Give the bytes the type of PDF, whatever was stored with them. So the frame can never hold a page. */
+/** Force the PDF media type, whatever was stored, so that the frame can never render HTML. */
 async function showPdf(file) {
   URL.revokeObjectURL(shownPdf.address);
   const mine = (shownPdf = {id: idOf(file)});
   redraw();
   try {
     const data = new Blob([await (await send("GET", file.path)).blob()], {type: "application/pdf"});
-    if (!(await data.slice(0, 1024).text()).includes("%PDF-")) throw new Error("This is no PDF file.");
+    if (!(await data.slice(0, 1024).text()).includes("%PDF-")) throw new Error("This is not a PDF file.");
     if (mine === shownPdf) mine.address = URL.createObjectURL(data);
   } catch (error) {
     mine.error = error.message;
@@ -90,7 +92,7 @@ async function showPdf(file) {
   keepFocus(() => document.querySelector("#file"));
 }
 
-/** Return a new element for each file, because a used one shows the last file until this is here. */
+/** Create a new media element. A reused one would show the previous file while loading. */
 function player({kind, path, link, name, type}) {
   const element = document.createElement(kind === "image" ? "img" : kind);
   if (kind === "image") element.alt = "Preview";

@@ -13,7 +13,7 @@ import {count, day, size} from "./format.js";
 import {may} from "./session.js";
 
 const FIND_MS = 250;
-/** Names that the question before a delete shows. */
+/** The number of names listed in the delete confirmation. */
 const NAMES_SHOWN = 5;
 
 const PICTURES = {
@@ -26,7 +26,7 @@ const PICTURES = {
 
 let findTimer = 0;
 
-/** Return true if the visitor may delete the file or the folder of a row. */
+/** Return true if the user may delete the file or the folder of a row. */
 const isMine = row => may("write", listing.bucket, row.name);
 
 /** Return the list. `open` is the name of the file that is shown beside it, or null. */
@@ -60,7 +60,7 @@ function zipButton() {
   return html`<button @click=${() => downloadZip()}>Download ${begin ? "these" : folder ? "folder" : "all"} as zip</button>`;
 }
 
-/** Say so if the order is not yet, or not at all, that of the whole folder. */
+/** Render a notice if the sort order does not cover the whole folder. */
 function reachOfOrder() {
   const {order, read, rows, loading, folder} = listing;
   if (isByName(order) || !rows) return nothing;
@@ -81,7 +81,7 @@ function selectionTools() {
     ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
     ${chosen().every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen())}>Delete…</button>` : nothing}
     ${hasMore && may("write", bucket, folder + begin)
-      ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "that begins like this" : "in this folder"}…</button>`
+      ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "with this prefix" : "in this folder"}…</button>`
       : nothing}
     <button class="quiet" @click=${() => selectAll([])}>Select none</button>`;
 }
@@ -101,7 +101,7 @@ function table(rows, open) {
   <p class="keys dim">↑ ↓ move · Space selects${rows.some(isMine) ? " · Delete deletes" : ""} · Escape closes the file</p>`;
 }
 
-/** Return the head of a column, which sorts by it. */
+/** Render a sortable column header. */
 function column(by, text, kind) {
   const {order} = listing;
   const direction = order.by !== by ? nothing : order.isDescending ? "descending" : "ascending";
@@ -117,7 +117,7 @@ function tableRow(row, isOpen, folder) {
   return html`<tr class=${isOpen || isSelected ? "chosen" : ""} data-name=${row.name}>
     <td class="box"><input type="checkbox" aria-label="Select ${name}" .checked=${isSelected} @click=${choose}></td>
     <td><div class="name"><a href=${link} aria-current=${isOpen ? "true" : "false"}>${picture(row)}${oneLine(name)}</a>
-      ${row.versions > 1 ? html`<a class="badge" href=${link}>${row.versions} versions${isMine(row) ? ": choose" : ""}</a>` : nothing}
+      ${row.versions > 1 ? html`<a class="badge" href=${link}>${row.versions} siblings${isMine(row) ? ": choose" : ""}</a>` : nothing}
       ${row.unreadable ? html`<span class="badge">cannot be read now</span>` : nothing}</div></td>
     <td class="number">${isKnown ? size(row.size) : ""}</td>
     <td class="number changed dim">${isKnown ? day(row.modified) : ""}</td>
@@ -172,9 +172,9 @@ function pressed(event) {
 }
 
 /** Return whether deleted files can be restored. */
-const wayBack = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "Nobody can bring them back.");
+const wayBack = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "This cannot be undone.");
 
-/** Ask, and then delete the files and folders of these rows. */
+/** Delete the files and folders of these rows after confirmation. */
 export function askToDelete(bucket, rows, done = () => {}) {
   const folders = rows.filter(row => row.isFolder).length;
   const rest = rows.length - NAMES_SHOWN;
@@ -197,10 +197,10 @@ export function askToDelete(bucket, rows, done = () => {}) {
   });
 }
 
-/** Ask, and then delete all files of a folder whose names go on with `begin`. */
+/** Delete all files with the prefix `folder + begin` after confirmation. */
 function askToDeleteAll(bucket, folder, begin) {
   openDialog({
-    title: begin ? "Delete all files that begin like this?" : folder ? "Delete the whole folder?" : "Delete all files of the bucket?",
+    title: begin ? "Delete all files with this prefix?" : folder ? "Delete the whole folder?" : "Delete all files of the bucket?",
     button: "Delete everything",
     isDangerous: true,
     isReady: ({sure}) => Boolean(sure),

@@ -8,12 +8,11 @@ import {may} from "./session.js";
 
 const TAGS_MAX = 10;
 
-/** The tags of the open file. `told` is null until the node has told them. */
+/** The tags of the open file. `told` is null until loaded. */
 const shown = {bucket: "", key: null, told: null, error: null};
 
 const pathTo = (bucket, key) => `${pathOf(bucket)}/tags/${encodeKey(key)}`;
 
-/** Read the tags of a file. */
 export async function readTags(bucket, key) {
   const isShown = () => bucket === shown.bucket && key === shown.key;
   if (!isShown()) Object.assign(shown, {bucket, key, told: null, error: null});
@@ -22,7 +21,7 @@ export async function readTags(bucket, key) {
   redraw();
 }
 
-/** Return the tags of a file, if the visitor may see them. */
+/** Return the tags of a file, if the user may see them. */
 export function fileTags(bucket, key) {
   const {told, error} = shown;
   if (bucket !== shown.bucket || key !== shown.key) return nothing;
@@ -63,7 +62,7 @@ function editTags(bucket, key, {tags, seen}) {
     button: "Save",
     content: () => html`${rows.map((row, at) => (row ? fields(row, at) : nothing))}
       <div><button type="button" class="add" ?disabled=${left() >= TAGS_MAX} @click=${add}>Add a tag</button></div>
-      <p class="dim">A file has at most ${TAGS_MAX} tags. The bucket's policy and its rules for expiry may go by them.</p>`,
+      <p class="dim">A file has at most ${TAGS_MAX} tags. The bucket's policy and lifecycle rules can refer to them.</p>`,
     act: async typed => {
       const pairs = rows.map((_, at) => [typed[`key${at}`], typed[`value${at}`]]).filter(([name, value]) => name || value);
       if (new Map(pairs).size < pairs.length) throw new Error("Two tags have the same key.");

@@ -1,21 +1,20 @@
-// Uploads and deletes of many files, and choosing between versions. They go on while other pages
-// of the console are open.
+// Bulk uploads, bulk deletes and sibling resolution. They continue while other pages are open.
 import {ApiError, ask, authorized, errorOf, get, pathOf, send} from "./api.js";
 import {refreshSoon} from "./file_listing.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
 import {drawTasks, showQueue} from "./task_panel.js";
 
-/** Size up to which a version goes through the browser when somebody chooses it. */
+/** The largest sibling that the browser rewrites to resolve a conflict. */
 export const KEPT_BYTES_MAX = 1e9;
-/** Names that are listed at once for deleting a folder. */
+/** The listing page size when deleting a folder. */
 const NAMES = 1000;
 
 // `crypto.randomUUID` is missing on pages without TLS.
 const PAGE_KEY = Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(36)).join("-");
 let retryKeys = 0;
 
-/** End a request if its node says nothing for so long. */
+/** The inactivity timeout of a request. */
 const SILENCE_MS = 60000;
 const PROBE_MS = 3000;
 
@@ -44,8 +43,8 @@ export function upload(bucket, folder, files) {
 function uploadTask(bucket, key, file) {
   const task = {bucket, name: key, size: file?.size ?? 0, retryKey: newRetryKey()};
   task.run = async (signal, progress) => {
-    // The context says what the upload may replace. If somebody else writes the file meanwhile,
-    // the store keeps both versions. A later try needs the context of the first one.
+    // The causal context limits what the upload replaces, so a concurrent write becomes a sibling.
+    // A retry must reuse the context of the first attempt.
     task.context ??= await look(task, signal);
     if (task.exists !== false && !task.mayReplace) return false;
     await readableFile(file);
@@ -60,8 +59,8 @@ function uploadTask(bucket, key, file) {
 }
 
 /**
- * Return the context of a file, and note in the task if the file exists. If the visitor may not read it,
- * nobody can tell: then the context is "", and `exists` is null.
+ * Return a file's causal context and set `task.exists`. Without read permission, the context is ""
+ * and `exists` is null.
  */
 async function look(task, signal) {
   const path = pathOf(task.bucket, task.name);
@@ -97,7 +96,7 @@ export function put(path, body, headers, signal, progress) {
     for (const [name, value] of Object.entries(authorized(path, headers))) request.setRequestHeader(name, value);
     const silent = () => {
       request.abort();
-      fail(new ApiError(0, "no_answer", "The node does not answer."));
+      fail(new ApiError(0, "no_answer", "The node is not responding."));
     };
     let timer = setTimeout(silent, SILENCE_MS);
     request.upload.onprogress = event => {
@@ -109,11 +108,11 @@ export function put(path, body, headers, signal, progress) {
     request.onload = () => {
       if (request.status < 300) return done(request.response);
       const told = request.response;
-      // An earlier try was stored, and replaced since. So this upload has done its work.
+      // An earlier attempt succeeded and has since been overwritten.
       if (told?.code === "replaced") return done(told);
       fail(errorOf(request.status, told, request.getResponseHeader("Retry-After")));
     };
-    request.onerror = () => fail(new ApiError(0, "no_answer", "The node does not answer."));
+    request.onerror = () => fail(new ApiError(0, "no_answer", "The node is not responding."));
     signal.addEventListener("abort", () => {
       request.abort();
       fail(signal.reason);
@@ -123,8 +122,8 @@ export function put(path, body, headers, signal, progress) {
 }
 
 /**
- * Keep one of several versions of a file. The store cannot do that by itself, so the browser reads the
- * version and writes it again, with the context that covers all versions. Then call `done`.
+ * Resolve a conflict by rewriting one sibling with a context that covers all siblings. Then call
+ * `done`.
  */
 export function keepVersion(bucket, key, version, context, done) {
   const retryKey = newRetryKey();
@@ -174,7 +173,7 @@ export function storedHeaders(headers) {
   return [...headers].filter(([name]) => stored.test(name));
 }
 
-/** Return a text by which the store recognises a repeated request. */
+/** Return a new idempotency key. */
 function newRetryKey() {
   retryKeys += 1;
   return `${PAGE_KEY}-${retryKeys}`;

@@ -1,11 +1,10 @@
-// Downloads of several files as one zip file.
-//
-// The node makes it, and the browser saves it as it comes. So the page holds none of it, and may be closed.
+// Downloads several files as a zip archive. The node streams it directly to the browser's download
+// manager, so the page may be closed.
 import {get, pathOf} from "./api.js";
 import {redraw} from "./drawing.js";
 import {listing} from "./file_listing.js";
 
-/** Download these rows of the open folder. Without rows, download all that the list has on its pages. */
+/** Download these rows of the open folder, or all pages if `rows` is null. */
 export async function downloadZip(rows = null) {
   const {bucket, folder, begin} = listing;
   const prefix = folder + begin;
@@ -46,6 +45,6 @@ function reasonIn(page) {
   try {
     return JSON.parse(page.querySelector("pre").textContent).detail;
   } catch {
-    return "The node does not answer.";
+    return "The node is not responding.";
   }
 }

@@ -16,13 +16,13 @@ import {may, mayMakeBuckets, session} from "./session.js";
 
 export const title = "Files";
 
-/** Folders that are named in the path above the list. Others are left out in the middle. */
+/** The maximum number of folders in the breadcrumbs. */
 const FOLDERS_SHOWN = 6;
 
 const BUCKETS_MS = 10000;
 let timer = 0;
 
-/** True while somebody holds files above the page. */
+/** True while files are dragged over the page. */
 let isDropping = false;
 
 export function enter() {
@@ -37,7 +37,7 @@ export function leave() {
   for (const [event, handler] of Object.entries(HANDLERS)) removeEventListener(event, handler);
 }
 
-/** Show what others have changed while the window was behind others. */
+/** Reload the buckets and the open folder, for example when the window regains focus. */
 function readAgain() {
   loadBuckets();
   if (listing.bucket) load();
@@ -69,7 +69,10 @@ export function show(path) {
   </div>`;
 }
 
-/** Return true if only the admin token shows a bucket. A key without a right may still read by a policy. */
+/**
+ * Return true if only the admin token can access a bucket. A key without grants may still read
+ * through a policy.
+ */
 function isClosed(bucket) {
   if (session.client === "admin") return true;
   const hasRight = session.key?.rights.some(found => found.bucket === bucket);
@@ -91,21 +94,21 @@ function manage(bucket) {
   return html`<div class="files" data-shows="folder">${head(bucket, "")}
     <div class="columns"><div class="side">${bucketList(bucket)}${bucketCard(bucket)}</div>
       <section class="card list" aria-label="Files"><div class="empty">
-        <p><b>${session.key ? "Your key may not read this bucket." : "The admin token opens no files."}</b></p>
+        <p><b>${session.key ? "Your key may not read this bucket." : "The admin token cannot access files."}</b></p>
         <p class="dim">You can change this bucket, and choose who may use it. Its files need an access key that may read them.</p>
         ${session.key ? html`<button class="main" @click=${() => letMyKeyIn(bucket)}>Let my key use it…</button>`
           : html`<button class="main" @click=${() => askFor("key")}>Add an access key…</button>`}</div></section>
     </div></div>`;
 }
 
-/** Return what to do first, for a visitor who has not opened a bucket. */
+/** Render the bucket table, or the empty state. */
 function start() {
   if (buckets.error) return html`<p class="notice bad" role="alert">${buckets.error}</p>`;
   if (!buckets.list) return html`<p class="empty late dim">Reading the buckets…</p>`;
   if (buckets.list.length) return bucketTable();
   return html`<div class="empty">
     <p><b>There are no buckets ${session.client === "key" && !session.hasToken ? "for this key" : "yet"}.</b></p>
-    <p class="dim">${mayMakeBuckets() ? "Files are kept in buckets. Make one, and drop your files into it."
+    <p class="dim">${mayMakeBuckets() ? "Files are kept in buckets. Create one, and drop your files into it."
       : "Ask somebody with the admin token, or the owner of a bucket, to let this key use one."}</p>
   </div>`;
 }
@@ -155,7 +158,7 @@ function newFolder(bucket, folder) {
   });
 }
 
-/** Return true if the visitor may put files into the open folder. */
+/** Return true if the user may put files into the open folder. */
 const takesFiles = () => listing.bucket !== "" && may("write", listing.bucket, listing.folder);
 
 function over(event) {
@@ -168,7 +171,7 @@ function over(event) {
 }
 
 function out(event) {
-  if (event.relatedTarget) return; // The files are still above the page.
+  if (event.relatedTarget) return; // The drag is still over the page.
   isDropping = false;
   redraw();
 }
@@ -183,5 +186,5 @@ async function dropped(event) {
   openDialog({title: "There was no file to upload", content});
 }
 
-/** Handlers for the whole window: a file that is dropped beside the page would replace it. */
+/** Window-wide handlers: otherwise a file dropped outside the list would replace the page. */
 const HANDLERS = {focus: readAgain, dragover: over, dragleave: out, drop: dropped};

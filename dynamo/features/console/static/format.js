@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people write them. A missing value is shown as "–".
+// Formats numbers, sizes and times. A missing value is shown as "–".
 
 const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
@@ -65,13 +65,13 @@ export function percent(share) {
   return share == null || Number.isNaN(share) ? "–" : `${Math.round(share * 100)} %`;
 }
 
-/** Return a waiting time given in seconds, such as 21 ms or 1.4 s. */
+/** Format a latency given in seconds, such as 21 ms or 1.4 s. */
 export function wait(seconds) {
   if (seconds == null) return "–";
   return seconds < 0.9995 ? `${Math.max(1, Math.round(seconds * 1000))} ms` : `${seconds.toFixed(1)} s`;
 }
 
-/** Return names as a list, such as "n1, n2 and n3". Of more than `most` the rest is counted. */
+/** Format names as "n1, n2 and n3". Names beyond `most` are only counted. */
 export function names(list, most = 5) {
   const said = list.length > most ? [...list.slice(0, most - 1), `${count(list.length - most + 1)} others`] : list;
   return said.length > 1 ? `${said.slice(0, -1).join(", ")} and ${said.at(-1)}` : said[0] ?? "";

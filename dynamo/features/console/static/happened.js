@@ -1,10 +1,10 @@
-// A list of things that happened, the latest first.
+// A list of cluster events, newest first.
 import {html} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {withSigns} from "./file_names.js";
 import {time} from "./format.js";
 
-/** Return events as a list. `at` says how to write the time of one. */
+/** Render events. `at` formats their timestamps. */
 export function happenedList(events, at = time) {
   if (!events.length && !cluster.hasPast) return html`<p class="late dim">Loading…</p>`;
   if (!events.length) return html`<p class="dim">Nothing has happened since the node started.</p>`;

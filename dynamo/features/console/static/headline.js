@@ -9,16 +9,16 @@ import {planChange} from "./ring_change.js";
 import {hasCodedFiles} from "./room.js";
 
 const RANKS = ["bad", "warn", "note"];
-/** What is drawn in the circle before the headline. */
+/** The SVG path of each severity's icon. */
 const MARKS = {well: "M5 10.5l3.5 3.5L15 7", note: "M4.5 10h11M11 5.5l4.5 4.5L11 14.5", warn: "M10 4.5v7M10 14.5v1", bad: "M6 6l8 8M14 6l-8 8"};
 const EFFECTS = new Set(["copies_missing"]);
 
 /** Return the headline, and below it all other problems. */
 export function headline() {
-  if (cluster.lost) return nothing; // The frame says so. Nobody knows what is the matter now.
+  if (cluster.lost) return nothing; // The state is unknown; `lostNode` shows the error.
   const found = problems();
   const moving = change();
-  // A mere note must not hide how far a change of the ring is.
+  // A notice must not hide the progress of a ring change.
   const worst = moving && found[0]?.severity === "note" ? null : found[0];
   const others = worst ? found.slice(1) : found;
   const shown = worst ?? moving ?? well();
@@ -45,19 +45,19 @@ function problems() {
 function manyAway(away) {
   const {short = 0, unreadable = 0, whole = 0, unknown = 0} = cluster.partitions ?? {};
   const total = count(short + unreadable + whole + unknown);
-  // With fewer nodes than copies, none can be removed.
+  // With fewer nodes than replicas, none can be removed.
   const isEnough = cluster.members.length - away.length >= (cluster.ring?.copies ?? 1);
   return {
     code: "nodes_away", severity: "warn", about: away[0].about,
-    says: `${count(away.length)} of ${count(cluster.members.length)} nodes are away.${unreadable ? "" : " All files can be read and written."}`,
-    means: `${count(short)} of ${total} partitions lack a copy.`,
-    do: [{text: `Start ${names(away.map(found => found.about), 4)}, or ${isEnough ? "remove" : "replace"} what is gone for good.`}],
+    says: `${count(away.length)} of ${count(cluster.members.length)} nodes are down.${unreadable ? "" : " All files can be read and written."}`,
+    means: `${count(short)} of ${total} partitions are degraded.`,
+    do: [{text: `Start ${names(away.map(found => found.about), 4)}, or ${isEnough ? "remove" : "replace"} nodes that are permanently lost.`}],
   };
 }
 
 function withAction(found) {
   if (found.code === "node_away") {
-    return {...found, action: html`<button @click=${() => planChange("remove", found.about)}>Gone for good?</button>`};
+    return {...found, action: html`<button @click=${() => planChange("remove", found.about)}>Remove or replace…</button>`};
   }
   if (found.code === "task_paused") {
     const resume = () => post(`v1/background/${encodeURIComponent(found.about)}/resume`);
@@ -66,7 +66,7 @@ function withAction(found) {
   return found;
 }
 
-/** Return all there is to do, unless the headline and its button already say it. */
+/** Render all remedies and further problems, unless the headline already covers them. */
 function more(worst, others) {
   const unrelated = others.filter(found => !EFFECTS.has(found.code)).length;
   const commands = !worst?.action && worst?.do?.some(way => way.command);
@@ -79,13 +79,13 @@ function more(worst, others) {
 const problem = found => html`<li><b>${withSigns(found.says)}</b> ${withSigns(found.means)}
   <ul>${found.do.map(way => html`<li>${way.text}${way.command ? html`<code>${way.command}</code>` : nothing}</li>`)}</ul></li>`;
 
-/** Return what to say of a change of the ring, or null if there is none. */
+/** Return the headline for a ring change in progress, or null. */
 function change() {
   if (!cluster.change) return null;
   const {joining, leaving, regrouping = [], partitions_left: partitions, bytes, seconds_left: left} = cluster.change;
-  const who = joining.length ? `${names(joining, 3)} takes over its share` : leaving.length ? `${names(leaving, 3)} hands over its data`
-    : regrouping.length ? `${names(regrouping, 3)} gets another number of processes` : "Nodes or disks get other shares of the data";
-  // The ring shows nodes, so it does not know how many copies move inside of one.
+  const who = joining.length ? `${names(joining, 3)} ${joining.length > 1 ? "are" : "is"} joining` : leaving.length ? `${names(leaving, 3)} ${leaving.length > 1 ? "are" : "is"} leaving`
+    : regrouping.length ? `Changing the number of processes on ${names(regrouping, 3)}` : "Rebalancing";
+  // The ring overview is per node, so it omits transfers between the processes of one node.
   const done = joining.length || leaving.length || !regrouping.length ? percent(movedShare()) : `${count(partitions)} partitions to go`;
   const time = left == null ? "" : `, about ${duration(left)} left`;
   const stay = () => post("v1/cluster/leave", {cancel: true});
@@ -97,12 +97,12 @@ function change() {
 }
 
 function well() {
-  if (!cluster.members.length || !cluster.partitions) return {severity: "none", says: "Asking the node…", means: ""};
+  if (!cluster.members.length || !cluster.partitions) return {severity: "none", says: "Loading…", means: ""};
   const {short, unreadable, unknown} = cluster.partitions;
   if (short || unreadable || unknown) return {severity: "none", says: "Checking redundancy…", means: ""};
   const nodes = cluster.members.length;
   const copies = Math.min(cluster.ring?.copies ?? 0, nodes);
-  const means = nodes === 1 ? "One node has the only copy of each file. Copies appear when more nodes join."
-    : copies > 1 ? `${count(nodes)} nodes have ${count(copies)} copies of each file${hasCodedFiles() ? ", or its fragments" : ""}.` : `${count(nodes)} nodes are up.`;
-  return {severity: "well", says: "All is well.", means};
+  const means = nodes === 1 ? "One node has the only replica of each file. Replicas are added when more nodes join."
+    : copies > 1 ? `${count(nodes)} nodes have ${count(copies)} replicas of each file${hasCodedFiles() ? ", or its fragments" : ""}.` : `${count(nodes)} nodes are up.`;
+  return {severity: "well", says: "Healthy", means};
 }

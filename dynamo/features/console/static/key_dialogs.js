@@ -1,4 +1,4 @@
-// Making, rotating and revoking access keys.
+// Dialogs for creating, rotating and revoking access keys.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
 import {clientLines} from "./client_lines.js";
@@ -10,23 +10,23 @@ import {logIn, session} from "./session.js";
 
 const DAY_MS = 86400000;
 const ENDS = [["", "never"], ["1", "tomorrow"], ["30", "in 30 days"], ["90", "in 90 days"], ["365", "in a year"]];
-const OVERLAPS = [["0", "at once"], ["3600", "in an hour"], ["86400", "in a day"]];
+const OVERLAPS = [["0", "immediately"], ["3600", "in an hour"], ["86400", "in a day"]];
 const MAY = [["read write", "read and write"], ["read", "only read"], ["write", "only write"], ["owner", "own the bucket"]];
 
 const options = list => list.map(([value, text]) => html`<option value=${value}>${text}</option>`);
 
-/** Ask for the name and the rights of a new key, make it, and show its secret. */
+/** Prompt for a name and permissions, create the key, and show its secret. */
 export function makeKey(buckets, keys, changed) {
   openDialog({
     title: "New key",
-    button: "Make the key",
+    button: "Create key",
     isReady: ({name}) => Boolean(name?.trim()),
     content: ({fields}) => html`
       <label>Name <input name="name" required autofocus autocomplete="off" maxlength="255" placeholder="who or what uses it, such as backup"></label>
       ${buckets.length ? html`<label>Bucket <select name="bucket"><option value="">none yet</option>${buckets.map(name => html`<option>${name}</option>`)}</select></label>` : nothing}
       ${fields.bucket ? html`<label>It may <select name="may">${options(MAY)}</select></label>` : nothing}
-      <label class="check"><input type="checkbox" name="makes" ?checked=${!buckets.length}> It may make buckets, and owns them</label>
-      <label>It ends <select name="ends">${options(ENDS)}</select></label>
+      <label class="check"><input type="checkbox" name="makes" ?checked=${!buckets.length}> It may create buckets, and owns them</label>
+      <label>Expires <select name="ends">${options(ENDS)}</select></label>
       <details><summary>Choose its id and secret</summary>
         <label>Id <input name="key_id" autocomplete="off" spellcheck="false" placeholder="random"></label>
         <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label></details>`,
@@ -38,7 +38,7 @@ export function makeKey(buckets, keys, changed) {
       try {
         for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`, {right}, "PUT");
       } catch (failed) {
-        error = `The key is there, but it has no right in ${bucket}: ${failed.message}`;
+        error = `The key was created, but has no permissions on ${bucket}: ${failed.message}`;
       }
       changed();
       showSecret(key, bucket, error);
@@ -46,7 +46,7 @@ export function makeKey(buckets, keys, changed) {
   });
 }
 
-/** Show a new key with its secret, and lines that use it. */
+/** Show a new key with its secret and client examples. */
 function showSecret(key, bucket, error) {
   const line = (label, value) => html`<p class="command"><span>${label}</span><code>${value}</code> ${copyButton(value)}</p>`;
   const lines = clientLines({bucket: bucket || "photos", key: key.id, secret: key.secret}, () => dialog.draw());
@@ -55,19 +55,19 @@ function showSecret(key, bucket, error) {
     isWide: true,
     content: () => html`${error ? html`<p class="notice bad" role="alert">${error}</p>` : nothing}
       ${line("Key", key.id)}${line("Secret", key.secret)}
-      <p class="notice">Copy the secret now. Nobody can see it again, and a lost one has to be replaced.</p>
+      <p class="notice">Copy the secret now. It cannot be shown again, and a lost one has to be replaced.</p>
       ${lines()}`,
   });
 }
 
-/** Ask, give a key a new secret, and show it. */
+/** Rotate a key's secret after confirmation, and show the new one. */
 export function askToRotate(key) {
   openDialog({
     title: html`A new secret for <bdi>${readable(key.name || key.id)}</bdi>?`,
-    button: "Make the secret",
+    button: "Rotate secret",
     isDangerous: true,
-    content: () => html`<p>The key keeps its id, its rights and its buckets.</p>
-      <label>The old secret and its links end <select name="overlap" autofocus>${options(OVERLAPS)}</select></label>`,
+    content: () => html`<p>The key keeps its id, its permissions and its buckets.</p>
+      <label>The old secret and its presigned URLs expire <select name="overlap" autofocus>${options(OVERLAPS)}</select></label>`,
     act: async ({overlap}) => {
       const made = await post(`v1/keys/${encodeURIComponent(key.id)}/rotate`, {overlap: Number(overlap)});
       if (session.key?.id === key.id) await logIn({key: `${key.id}.${made.secret}`});
@@ -76,13 +76,13 @@ export function askToRotate(key) {
   });
 }
 
-/** Ask, and then revoke a key. `done(sentence)` is told which nodes refuse it. */
+/** Revoke a key after confirmation. `done(message)` reports which nodes already reject it. */
 export function askToRevoke(key, done) {
   openDialog({
     title: html`Revoke ${key.name || key.id}?`,
     button: "Revoke",
     isDangerous: true,
-    content: () => html`<p>All nodes refuse the key from now on, and the links that it has signed. Nobody can bring it back.</p>`,
+    content: () => html`<p>All nodes will reject the key and its presigned URLs. This cannot be undone.</p>`,
     act: async () => {
       const response = await send("DELETE", `v1/keys/${encodeURIComponent(key.id)}`);
       const told = response.status === 204 ? {} : await response.json();
@@ -92,6 +92,6 @@ export function askToRevoke(key, done) {
 }
 
 function refusedBy({known_to: known = [], unknown_to: unknown = []}) {
-  if (!unknown.length) return "All nodes refuse it.";
-  return `${names(known)} ${known.length === 1 ? "refuses" : "refuse"} it. ${names(unknown)} ${unknown.length === 1 ? "is" : "are"} away, and will refuse it before serving anybody again.`;
+  if (!unknown.length) return "All nodes reject it.";
+  return `${names(known)} ${known.length === 1 ? "rejects" : "reject"} it. ${names(unknown)} ${unknown.length === 1 ? "is" : "are"} down, and will reject it before serving clients again.`;
 }

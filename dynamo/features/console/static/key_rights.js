@@ -1,4 +1,4 @@
-// The rights of one key in each bucket, with a box for each right.
+// A key's permissions on each bucket, as a table of checkboxes.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
 import {redraw} from "./drawing.js";
@@ -7,12 +7,12 @@ import {count} from "./format.js";
 
 const RIGHTS = ["read", "write", "owner"];
 const WORDS = {read: "Read", write: "Write", owner: "Own"};
-/** Buckets that are shown at once. With more, a field finds one. */
+/** The maximum number of buckets shown. Above it, a search field appears. */
 const SHOWN = 30;
 
 const state = {begin: "", error: "", isBusy: false};
 
-/** Return the rights of a key. `changed()` is called after each change, and reads the keys again. */
+/** Render a key's permissions. `changed()` reloads the keys after each change. */
 export function keyRights(key, buckets, changed) {
   const given = rightsOf(key).filter(({prefix}) => prefix);
   const found = buckets.filter(name => name.includes(state.begin));
@@ -30,10 +30,10 @@ export function keyRights(key, buckets, changed) {
     ${buckets.length ? folderForm(key, buckets, changed) : html`<p class="dim">There are no buckets yet.</p>`}`;
 }
 
-/** Return all rights of a key. Those in all buckets have the bucket null. */
+/** Return all grants of a key. Grants on all buckets have a null bucket. */
 const rightsOf = key => [...key.in_all_buckets.map(each => ({...each, bucket: null})), ...key.rights];
 
-/** Return each place once that a right with a prefix is about. */
+/** Return the distinct bucket and prefix pairs of these grants. */
 function foldersOf(rights) {
   return [...new Map(rights.map(({bucket, prefix}) => [JSON.stringify([bucket, prefix]), {bucket, prefix}])).values()];
 }
@@ -51,7 +51,7 @@ function row(key, {bucket, prefix}, changed) {
   return html`<tr><th scope="row">${bucket === null ? html`<i>${place}</i>` : html`<bdi>${place}</bdi>`}</th>${RIGHTS.map(box)}</tr>`;
 }
 
-/** Return a form that gives a right for the files of one folder only. */
+/** Render the form that grants a permission on a prefix. */
 function folderForm(key, buckets, changed) {
   const submit = event => {
     event.preventDefault();
@@ -60,12 +60,12 @@ function folderForm(key, buckets, changed) {
   };
   return html`<details><summary>Only files in a folder</summary><form class="folder-right" @submit=${submit}>
     <select name="bucket" aria-label="Bucket">${buckets.map(name => html`<option>${name}</option>`)}</select>
-    <input name="prefix" required placeholder="2026/" aria-label="Beginning of the names">
-    <select name="right" aria-label="Right"><option value="read">Read</option><option value="write">Write</option></select>
+    <input name="prefix" required placeholder="2026/" aria-label="Prefix">
+    <select name="right" aria-label="Permission"><option value="read">Read</option><option value="write">Write</option></select>
     <button ?disabled=${state.isBusy}>Allow</button></form></details>`;
 }
 
-/** Give a key a right, or take it away. */
+/** Grant or revoke a permission. */
 async function change(key, {bucket, right, prefix}, isGiven, changed) {
   Object.assign(state, {error: "", isBusy: true});
   redraw();

@@ -11,7 +11,7 @@ export const title = "Keys";
 const ASK_MS = 10000;
 let timer = 0;
 
-/** The keys and the names of the buckets. They are null until the node has told them. */
+/** The keys and the bucket names, null until loaded. */
 const known = {keys: null, buckets: null, error: "", told: ""};
 
 export function enter() {
@@ -24,7 +24,6 @@ export function leave() {
   known.told = "";
 }
 
-/** Read the keys and the buckets again. */
 async function read() {
   try {
     const [{keys}, {buckets}] = await Promise.all([get("v1/keys"), get("v1/buckets")]);
@@ -35,7 +34,7 @@ async function read() {
   redraw();
 }
 
-/** Return the page. The address may name a key, whose rights are then shown. */
+/** Render the page, with the details of the key selected in the URL. */
 export function show([open]) {
   const {keys, error, told} = known;
   const chosen = keys?.find(key => key.id === open);
@@ -51,7 +50,7 @@ export function show([open]) {
 }
 
 const empty = () => html`<section class="card empty"><p><b>There are no keys yet.</b></p>
-  <p class="dim">People and programs need one to store and read files. Each key opens only the buckets that you choose.</p></section>`;
+  <p class="dim">People and programs need one to store and read files. Each key can access only the buckets that you choose.</p></section>`;
 
 const table = (keys, open) => html`<table class="key-list">
   <thead><tr><th>Name</th><th>Permissions</th><th class="wide">Expires</th></tr></thead>
@@ -62,7 +61,7 @@ const table = (keys, open) => html`<table class="key-list">
 
 const isOver = ({expires}) => expires !== null && Date.parse(expires) < Date.now();
 
-const ends = key => (key.expires === null ? "never" : isOver(key) ? `ended ${day(key.expires)}` : day(key.expires));
+const ends = key => (key.expires === null ? "never" : isOver(key) ? `expired ${day(key.expires)}` : day(key.expires));
 
 /** Return what a key may do, in a few words. */
 function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, policy, disabled}) {
@@ -77,7 +76,7 @@ function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, polic
     const places = [...held].filter(([, found]) => verbOf(found) === verb).map(([place]) => place);
     return places.length ? [`${verb} ${names(places, 4)}`] : [];
   });
-  if (makes) said.push("makes buckets");
+  if (makes) said.push("creates buckets");
   if (policy) said.push(said.length ? "subject to its policy" : "what its policy allows");
   return said.length ? said.join(", ") : html`<span class="dim">nothing yet</span>`;
 }

@@ -9,20 +9,19 @@ export const keyFields = () => html`
 
 export const tokenField = () => html`<label>Admin token <input name="token" type="password" autocomplete="off"></label>`;
 
-/** The log and the command show a key as one text, ID.SECRET. Put its parts into both fields when it is pasted. */
+/** Split a pasted ID.SECRET, as the log and the CLI print it, into the two fields. */
 function divide({target, data}) {
   const [id, secret] = target.value.trim().split(".");
-  // An id that somebody has chosen may have dots itself. The node finds out where it ends.
+  // A custom key id may contain dots, so only the node can split it.
   if (!secret || !/^DK[A-Z2-7]{20}$/.test(id) || data?.length === 1) return;
   target.value = id;
   target.form.password.value = secret;
 }
 
-/** Log in with the values of these fields. */
 export async function logInWith({username = "", password = "", token = ""}) {
   const [id, secret] = [username.trim(), password.trim()];
-  // The name "admin" with the token is what the pages for forms ask for, and what a browser may have stored.
-  // A key may have this id too.
+  // The form-based pages use the user name "admin" with the token, and a browser may have saved
+  // that pair. But "admin" is also a valid key id.
   if (id === "admin" && !secret) return logIn({token: token.trim()});
   if (id === "admin") return logIn({key: `admin.${secret}`, token: token.trim()}).catch(() => logIn({token: token.trim() || secret}));
   if (id && !secret && !id.includes(".")) throw new Error("Give the secret of the access key too. The admin token has a field of its own.");
@@ -30,10 +29,10 @@ export async function logInWith({username = "", password = "", token = ""}) {
   return logIn({key: secret ? `${id}.${secret}` : id, token: token.trim()});
 }
 
-/** Ask for the credential that the visitor has not given yet. */
+/** Ask for the credential that the user has not given yet. */
 export function askFor(kind) {
   openDialog({
-    title: kind === "key" ? "See the files too" : "See the cluster too",
+    title: kind === "key" ? "Add an access key" : "Add the admin token",
     button: "Log in",
     content: kind === "key" ? keyFields : tokenField,
     act: logInWith,

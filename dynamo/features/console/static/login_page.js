@@ -8,12 +8,11 @@ export const title = "Log in";
 
 const form = {error: "", isBusy: false};
 
-/** Return the page. */
 export function show() {
   const error = form.error || session.error;
   return html`<form class="card login" @submit=${submit}>
     <h1>Log in</h1>
-    <p class="dim">An access key opens files, and the admin token shows the cluster. Give one of them, or both.
+    <p class="dim">Enter an access key to work with files, the admin token to manage the cluster, or both.
       The log of the first node says where to find one of each.</p>
     ${keyFields()}
     <p class="divider dim">and / or</p>

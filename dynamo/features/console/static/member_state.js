@@ -1,15 +1,15 @@
-// What to say of a member, and which members need somebody.
+// Derives the displayed state of a member, and its urgency.
 import {cluster, now} from "./cluster_state.js";
 import {duration} from "./format.js";
 
 const NEARLY_FULL = 0.1;
-/** Kinds of states, those that need somebody first. */
+/** The member states, most urgent first. */
 const RANKS = ["away", "silent", "partial", "slow", "full", "restoring", "joining", "leaving", "well"];
 
-/** Return how many processes of a node do not answer. A node with only one lists none. */
+/** Count a node's processes that are not alive. A single-process node lists none. */
 const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
 
-const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hangs"};
+const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hung"};
 
 /** Return how a member is slow, or undefined if it is not. */
 const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
@@ -17,7 +17,6 @@ const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about =
 /** Return how many disks of a node cannot be used. */
 const missingDisks = ({disks = []}) => disks.filter(disk => disk.state === "away").length;
 
-/** Return true if a disk has little room left. */
 export const isNearlyFull = disk => disk?.free != null && disk.free < disk.size * NEARLY_FULL;
 
 /** Return the kind of a member's state, one of `RANKS`. */
@@ -31,32 +30,32 @@ export function kindOf(member) {
   return member.role === "active" ? "well" : member.role;
 }
 
-/** Return true if the copies on a member are out of reach. */
+/** Return true if a member is down or unresponsive. */
 export const isAway = member => ["away", "silent"].includes(kindOf(member));
 
 const WORDS = {
   away: member => {
     const since = cluster.problems.find(found => found.about === member.name && found.code === "node_away")?.since;
-    const word = member.liveness === "left" ? "stopped" : "away";
+    const word = member.liveness === "left" ? "stopped" : "down";
     return since ? `${word} for ${secondsSince(since)}` : word;
   },
-  silent: () => "does not answer",
-  partial: member => (missingDisks(member) ? `${missingDisks(member)} of ${member.disks.length} disks away`
-    : `${missingProcesses(member)} of ${member.processes.length} processes away`),
+  silent: () => "unresponsive",
+  partial: member => (missingDisks(member) ? `${missingDisks(member)} of ${member.disks.length} disks down`
+    : `${missingProcesses(member)} of ${member.processes.length} processes down`),
   slow: slownessOf,
   full: () => "disk nearly full",
-  restoring: () => "restores its data",
+  restoring: () => "recovering",
   joining: () => "joining",
   leaving: () => "leaving",
-  well: member => (member.started ? `up ${secondsSince(member.started)}` : "well"),
+  well: member => (member.started ? `up ${secondsSince(member.started)}` : "healthy"),
 };
 
 const secondsSince = iso => duration(Math.max(0, (now() - Date.parse(iso)) / 1000));
 
-/** Return a member's state in a few words, such as "away for 41 s". */
+/** Return a member's state label, such as "down for 41 s". */
 export const wordsOf = member => WORDS[kindOf(member)](member);
 
-/** Return the members, those that need somebody first. The others keep their order. */
+/** Sort members by urgency. The sort is stable. */
 export function byNeed(members) {
   return members
     .map(member => [RANKS.indexOf(kindOf(member)), member])

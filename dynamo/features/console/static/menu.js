@@ -1,4 +1,4 @@
-// A button that opens a short list. It closes by itself, and with Escape.
+// A drop-down menu. It closes on selection, on loss of focus and with Escape.
 import {html} from "./vendor/lit-html.js";
 
 /**

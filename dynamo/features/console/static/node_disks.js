@@ -1,17 +1,16 @@
-// The disks of one node, each with its room.
+// The disks of one node, with their state and capacity.
 import {html} from "./vendor/lit-html.js";
 import {count, size} from "./format.js";
 import {isNearlyFull} from "./member_state.js";
 import {diskMeter} from "./nodes_table.js";
 
-const WORDS = {well: "well", joining: "gets its share", leaving: "is being removed", restoring: "restores its data", away: "away", full: "full"};
+const WORDS = {well: "healthy", joining: "joining", leaving: "leaving", restoring: "recovering", away: "down", full: "full"};
 
-/** Return the card with the disks of a node. */
 export function disksCard(member) {
   return html`<section class="card" aria-labelledby="disks-title">
-    <div class="card-head"><h2 id="disks-title">Disks</h2><span class="dim">each has a share by its size</span></div>
-    <table class="nodes disks"><thead><tr><th>Folder</th><th>State</th><th>Used</th>
-      <th class="number wide">Free</th><th class="number">Size</th><th class="number wide">Copies</th></tr></thead>
+    <div class="card-head"><h2 id="disks-title">Disks</h2><span class="dim">weighted by size</span></div>
+    <table class="nodes disks"><thead><tr><th>Directory</th><th>State</th><th>Used</th>
+      <th class="number wide">Free</th><th class="number">Size</th><th class="number wide">Replicas</th></tr></thead>
       <tbody>${member.disks.map(row)}</tbody></table></section>`;
 }
 

@@ -1,4 +1,4 @@
-// One node: its disk, its copies, its background work, and what happened to it.
+// The Node page: one node's disks, replicas, background tasks and events.
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {count, duration, percent, size, time, wait} from "./format.js";
@@ -14,22 +14,20 @@ const ASK_MS = 2000;
 const HAPPENED = 12;
 let timer = 0;
 
-/** Begin to ask for what only the node itself knows. */
+/** Start polling the local node's background tasks. */
 export function enter() {
   askNode();
   timer = setInterval(askNode, ASK_MS);
 }
 
-/** Stop asking. */
 export function leave() {
   clearInterval(timer);
 }
 
-/** Return the page of the node with a name. */
 export function show([name]) {
   const member = memberNamed(name);
   if (!member) {
-    return html`<h1>${name}</h1><p>${cluster.members.length ? "There is no node with this name." : "Asking the node…"}
+    return html`<h1>${name}</h1><p>${cluster.members.length ? "There is no node with this name." : "Loading…"}
       <a href="#/">All nodes</a></p>`;
   }
   const events = cluster.happened.filter(event => event.node === name).slice(0, HAPPENED);
@@ -38,11 +36,11 @@ export function show([name]) {
     </div>
     <section class="card tiles" aria-label="Numbers">${tiles(member)}</section>
     <div class="node-page">
-      <section class="card" aria-labelledby="about-title"><h2 id="about-title">Facts</h2>${facts(member)}</section>
+      <section class="card" aria-labelledby="about-title"><h2 id="about-title">Details</h2>${facts(member)}</section>
       <div class="column">
         ${member.disks ? disksCard(member) : member.processes ? processes(member) : nothing}
         ${name === cluster.node ? html`${backgroundWork()}${repairState()}` : elsewhere(member)}
-        <section class="card" aria-labelledby="events-title"><h2 id="events-title">What happened to it</h2>${happenedList(events)}</section>
+        <section class="card" aria-labelledby="events-title"><h2 id="events-title">Events</h2>${happenedList(events)}</section>
       </div>
     </div>`;
 }
@@ -50,9 +48,9 @@ export function show([name]) {
 /** Return the buttons that change the ring. */
 function changes(member) {
   const {name, role} = member;
-  if (isAway(member)) return html`<button @click=${() => planChange("remove", name)}>Gone for good?</button>`;
+  if (isAway(member)) return html`<button @click=${() => planChange("remove", name)}>Remove or replace…</button>`;
   if (role !== "active" || cluster.members.length < 2) return nothing;
-  return html`<button @click=${() => planChange("leave", name)}>Take it out…</button>`;
+  return html`<button @click=${() => planChange("leave", name)}>Decommission…</button>`;
 }
 
 function tiles(member) {
@@ -60,9 +58,9 @@ function tiles(member) {
   const used = disk && disk.size - disk.free;
   return [
     ["Disk", percent(disk && used / disk.size), disk ? `${size(used)} of ${size(disk.size)}` : ""],
-    ["Copies", count(objects), size(bytes)],
-    ["Keeps for others", count(hints), hints ? "writes, until their nodes are back" : "nothing to hand over"],
-    ["Requests a second", count(rate == null ? null : Math.round(rate)), `slowest 1 %: ${wait(p99)}`],
+    ["Replicas", count(objects), size(bytes)],
+    ["Hints", count(hints), hints ? "held for other nodes" : "none pending"],
+    ["Requests/s", count(rate == null ? null : Math.round(rate)), `p99 latency: ${wait(p99)}`],
   ].map(([label, value, more]) => html`<div class="tile"><span class="dim">${label}</span><b>${value}</b><span class="dim">${more}</span></div>`);
 }
 
@@ -70,20 +68,20 @@ function facts(member) {
   const total = cluster.ring?.partitions;
   const lines = [
     ["Zone", member.zone],
-    ["Places on the ring", total ? `${count(member.partitions)} of ${count(total)}` : count(member.partitions)],
+    ["Partitions", total ? `${count(member.partitions)} of ${count(total)}` : count(member.partitions)],
     ["Weight", member.weight],
-    [`Answers ${cluster.node} in`, wait(member.round_trip)],
-    ["Its disk syncs in", wait(member.sync)],
+    [`Ping from ${cluster.node}`, wait(member.round_trip)],
+    ["Disk sync latency", wait(member.sync)],
     ["Version", member.version ?? "–"],
     ["Started", time(member.started)],
-    ["Address for clients", member.api],
-    ["Address for nodes", member.cluster],
+    ["API address", member.api],
+    ["Cluster address", member.cluster],
   ];
-  if (member.refill) lines.push(["Restores its data", `${count(member.refill.partitions_left)} partitions left, ${duration(member.refill.seconds_left)}`]);
+  if (member.refill) lines.push(["Disk recovery", `${count(member.refill.partitions_left)} partitions left, ${duration(member.refill.seconds_left)}`]);
   return html`<dl class="facts">${lines.map(([label, value]) => html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
-/** Return the processes of a node that has several. Each owns a part of the node's places. */
+/** Render the process table of a multi-process node. */
 function processes(member) {
   const row = process => html`<tr>
     <th scope="row"><i class=${`state ${kindOf({...process, name: null, disk: null})}`}></i>${process.name.split("/")[1] ?? 1}</th>
@@ -91,12 +89,12 @@ function processes(member) {
     <td class="number wide">${count(process.requests_per_second == null ? null : Math.round(process.requests_per_second))}</td>
     <td class="wide dim">${process.cluster}</td></tr>`;
   return html`<section class="card" aria-labelledby="processes-title">
-    <div class="card-head"><h2 id="processes-title">Processes</h2><span class="dim">each has a part of the copies</span></div>
-    <table class="nodes"><thead><tr><th>Process</th><th>State</th><th class="number">Copies</th>
-      <th class="number wide">Requests/s</th><th class="wide">Address for nodes</th></tr></thead>
+    <div class="card-head"><h2 id="processes-title">Processes</h2><span class="dim">each holds some of the replicas</span></div>
+    <table class="nodes"><thead><tr><th>Process</th><th>State</th><th class="number">Replicas</th>
+      <th class="number wide">Requests/s</th><th class="wide">Cluster address</th></tr></thead>
       <tbody>${member.processes.map(row)}</tbody></table></section>`;
 }
 
 const elsewhere = member => html`<section class="card"><h2>Background work and repair</h2>
-  <p class="dim">Only ${member.name} itself can tell. ${isAway(member) ? "It does not answer now."
+  <p class="dim">Only ${member.name} itself reports these. ${isAway(member) ? "It is not responding."
     : html`<a href=${consoleOf(member)}>Open its own console</a>`}</p></section>`;

@@ -1,4 +1,4 @@
-// What the node that serves the page does in the background, and when its copies were last compared.
+// The background tasks and anti-entropy status of the node that serves the page.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, post} from "./api.js";
 import {now} from "./cluster_state.js";
@@ -6,41 +6,41 @@ import {redraw} from "./drawing.js";
 import {count, duration, percent} from "./format.js";
 
 const WORDS = {
-  handoff: "Hand over what it kept for others",
-  antientropy: "Compare copies with other nodes",
-  scrub: "Look for damage on the disk",
-  mending: "Replace damaged copies",
-  transfer: "Copy what it will own",
-  refill: "Restore a lost disk",
-  clearing: "Delete what moved away",
-  tombstones: "Forget deleted files",
-  proposals: "End unfinished conditional writes",
-  reaper: "Free the room of deleted buckets",
-  inventory: "Check which data is stored completely",
-  coding: "Turn large files into fragments",
-  rebuilding: "Have lost fragments made again",
-  fragments: "Check and move its fragments",
-  freeing: "Free the fragments of deleted files",
-  lifecycle: "Delete what has expired",
-  feeds: "Forget old changes of buckets",
-  sweep: "Delete data that no file uses",
-  census: "Count files",
-  packing: "Make room in memory for more files",
-  retention: "Keep the index of files in memory",
+  handoff: "Hinted handoff",
+  antientropy: "Anti-entropy repair",
+  scrub: "Scrub",
+  mending: "Corruption repair",
+  transfer: "Rebalancing",
+  refill: "Disk recovery",
+  clearing: "Cleanup after rebalancing",
+  tombstones: "Tombstone collection",
+  proposals: "Conditional write recovery",
+  reaper: "Deleted bucket purge",
+  inventory: "Redundancy inventory",
+  coding: "Erasure coding",
+  rebuilding: "Fragment rebuild",
+  fragments: "Fragment checks and rebalancing",
+  freeing: "Fragment garbage collection",
+  lifecycle: "Lifecycle expiration",
+  feeds: "Change feed trimming",
+  sweep: "Chunk garbage collection",
+  census: "File count",
+  packing: "Index compaction",
+  retention: "Index caching",
 };
 const REPAIR_EVERY = 15;
 
 const told = {background: null, repair: null, error: ""};
 let asks = 0;
 
-/** Ask the node for its tasks, and more rarely for the state of repair, which is a long answer. */
+/** Poll the tasks and, less often because the response is large, the repair status. */
 export async function askNode() {
   if (document.hidden) return;
   try {
     told.background = await get("v1/background");
     if (asks++ % REPAIR_EVERY === 0) told.repair = summary((await get("v1/repair")).partitions);
   } catch {
-    return; // The frame of the page says that the node does not answer.
+    return; // `lostNode` already shows the error.
   }
   redraw();
 }
@@ -68,7 +68,7 @@ export function backgroundWork() {
   </section>`;
 }
 
-/** Return the tasks in the order of `WORDS`, but those first that somebody has paused. */
+/** Sort tasks in the order of `WORDS`, paused tasks first. */
 function inOrder(tasks) {
   const names = Object.keys(WORDS);
   const rank = ({name, state}) => (state === "paused" ? 0 : names.length) + names.indexOf(name);
@@ -90,13 +90,13 @@ async function change(name, verb) {
   askNode();
 }
 
-/** Return a sentence on whether all copies are equal. */
+/** Render the anti-entropy summary. */
 export function repairState() {
   if (!told.repair) return nothing;
   const {count: all, never, differing, oldest} = told.repair;
   const ago = duration(Math.max(0, (now() - Date.parse(oldest)) / 1000));
   return html`<section class="card" aria-labelledby="repair-title"><h2 id="repair-title">Repair</h2>
-    <p>${differing ? `${count(differing)} of its ${count(all)} partitions differ from the other copies, and are being repaired.`
-      : `Its ${count(all)} partitions are equal to the other copies.`}
+    <p>${differing ? `${count(differing)} of its ${count(all)} partitions differ from the other replicas, and are being repaired.`
+      : `Its ${count(all)} partitions are in sync with the other replicas.`}
       <span class="dim">${never ? `${count(never)} were not compared yet.` : `Each was compared in the last ${ago}.`}</span></p></section>`;
 }

@@ -1,4 +1,4 @@
-// The nodes as a table. Those that need somebody come first.
+// The node table. Nodes that need attention come first.
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
@@ -12,7 +12,7 @@ let first = 0;
 let short = true;
 let wanted = "";
 
-/** Return the table. Of many nodes it shows a few, until somebody wants all, and then 50 a page. */
+/** Render the table. A large cluster shows a few nodes until expanded, and then 50 per page. */
 export function nodesTable() {
   const all = byNeed(cluster.members.filter(matches));
   const many = cluster.members.length > FEW;
@@ -22,9 +22,9 @@ export function nodesTable() {
     <div class="card-head"><h2 id="nodes-title">Nodes</h2>${many ? filter() : nothing}</div>
     <table class="nodes">
       <thead><tr><th>Name</th><th class="wide">Zone</th><th>State</th><th>Disk</th>
-        <th class="number" title="The time in which it answers the node that shows this page">Ping</th>
-        <th class="number wide">Copies</th><th class="number wide">Keeps for others</th><th class="number wide">Requests/s</th>
-        <th class="number wide">Slowest 1&nbsp;%</th></tr></thead>
+        <th class="number" title="Round-trip time from the node that serves this page">Ping</th>
+        <th class="number wide">Replicas</th><th class="number wide">Hints</th><th class="number wide">Requests/s</th>
+        <th class="number wide">p99 latency</th></tr></thead>
       <tbody>${all.slice(first, first + page).map(row)}</tbody>
     </table>
     ${all.length > page ? (page === SHORT ? showAll(all.length) : pager(all.length)) : nothing}

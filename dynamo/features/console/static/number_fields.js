@@ -1,5 +1,5 @@
-// Fields for numbers. A browser's own field drops the letters and commas that are typed into it, and
-// would make 1 day of "1y", or 15 GB of "1,5".
+// Numeric form fields. A native number input drops letters and commas, so it would read "1y" as 1
+// day and "1,5" as 15 GB.
 import {html} from "./vendor/lit-html.js";
 
 const SIZE = /^([0-9]+(?:[.,][0-9]+)?) ?(?:([kmgtp])(i?)b?|(b))$/i;
@@ -12,7 +12,7 @@ export const wholeField = (name, value, placeholder = "", isRequired = false) =>
 /** Return the number in a `wholeField`, or null if it has none. */
 export const wholeOf = text => (/^ *[0-9]+ *$/.test(text ?? "") && Number(text)) || null;
 
-/** Return a typed size as a node reads it, or null for none. A number alone counts in GB. */
+/** Normalize a typed size for the API, or return null if empty. The default unit is GB. */
 export const sizeText = text => text.trim().replace(/^[0-9 .,]+$/, "$& GB") || null;
 
 /** Return the bytes of a `sizeText` for a preview, or NaN. Only the node reads all spellings. */

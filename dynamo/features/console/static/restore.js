@@ -1,4 +1,4 @@
-// Bringing back files and folders in a bucket with versioning. A restore adds versions and destroys none.
+// Restores files and folders in a versioned bucket. A restore only adds versions.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post} from "./api.js";
 import {now} from "./cluster_state.js";
@@ -6,19 +6,19 @@ import {openDialog} from "./dialog.js";
 import {oneLine, readable} from "./file_names.js";
 import {count, days, files, time} from "./format.js";
 
-/** The preview asks so often, for up to 1,000 files each time. */
+/** The maximum number of preview requests, each for up to 1,000 files. */
 const LOOKS_MAX = 5;
 const NAMES_SHOWN = 4;
 const PAUSE_MS = 200;
 
-/** The codes of files that cannot come back because their versions are gone. */
+/** Error codes for files whose old versions no longer exist. */
 const GAPS = ["not_kept", "maybe_not_kept"];
 
 /** Restore one file: its `version`, or without one its last content. Return the node's remarks as a text. */
 export const restoreFile = (bucket, key, version) => post(`${pathOf(bucket)}/restore`, {key, version})
   .then(told => (told.files[0].remarks ?? []).map(remark => remark.detail).join(" "));
 
-/** Ask the node for part after part. Call `told(sum)` after each, until it returns false. */
+/** Run a restore page by page. Call `told(sum)` after each page, and stop if it returns false. */
 async function restoreParts(bucket, wanted, told) {
   const sum = {restored: 0, deleted: 0, unchanged: 0, newer: 0, failed: 0, examples: [], failure: null, remarks: new Map(), next: ""};
   do {
@@ -38,10 +38,10 @@ async function restoreParts(bucket, wanted, told) {
   return sum;
 }
 
-/** Return a moment as a field for a local time wants it. */
+/** Format a timestamp for a datetime-local input. */
 const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, 19);
 
-/** Return the refusal of a node with its times as the lists show them. */
+/** Convert the UTC timestamps in an error message to local time. */
 const inLocalTime = text => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, iso => time(iso));
 
 /** Return the request for the fields of the dialog, or null while the time is not complete. */
@@ -74,13 +74,13 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
     const isMoment = (fields.how ?? how) === "moment";
     return html`
       <label class="choice"><input type="radio" name="how" value="deleted" ?checked=${how === "deleted"} ?autofocus=${how === "deleted"}>
-        <span><b>Bring back what was deleted</b><span class="dim">Files that exist stay as they are.</span></span></label>
+        <span><b>Restore deleted files</b><span class="dim">Files that exist stay as they are.</span></span></label>
       <label class="choice"><input type="radio" name="how" value="moment" ?checked=${how === "moment"} ?autofocus=${how === "moment"}>
-        <span><b>Go back to a moment</b><span class="dim">Each file gets the content that it had then.</span></span></label>
-      <label ?hidden=${!isMoment}>The moment, in your time zone <input type="datetime-local" name="moment" step="1" value=${before}></label>
+        <span><b>Restore to a point in time</b><span class="dim">Each file gets the content that it had then.</span></span></label>
+      <label ?hidden=${!isMoment}>Date and time, in your time zone <input type="datetime-local" name="moment" step="1" value=${before}></label>
       <label class="check" ?hidden=${!isMoment}><input type="checkbox" name="exact"> Also delete files that did not exist then</label>
       <div class="effect" role="status">${isBusy ? `Restoring… ${files(state.done?.restored ?? 0)} so far.` : wanted ? outlook(state, prefix) : "Choose a day and a time."}</div>
-      <p class="dim">What is there now stays as an old version${state.plan?.keptDays ? `, for ${days(state.plan.keptDays)}` : ""}.</p>`;
+      <p class="dim">The current content is kept as an old version${state.plan?.keptDays ? `, for ${days(state.plan.keptDays)}` : ""}.</p>`;
   };
   const dialog = openDialog({
     title: html`Restore <bdi>${readable(prefix || bucket)}</bdi>`,
@@ -105,8 +105,8 @@ function outlook({plan, error}, prefix) {
   if (!plan) return "Looking at the old versions…";
   const {restored, deleted, newer, examples, next} = plan;
   const least = next === null ? "" : "At least ";
-  const headline = restored ? `${least}${files(restored)} will come back.`
-    : next === null ? "There is no file to bring back." : "None of the first files has to come back. There are more.";
+  const headline = restored ? `${least}${files(restored)} will be restored.`
+    : next === null ? "There is no file to restore." : "None of the first files needs restoring. There are more.";
   return html`<b>${headline}</b>
     <ul>${examples.map(({key, changed}) => html`<li class="row">${oneLine(readable(key.slice(prefix.length) || key))}
       <span class="dim">last change ${time(changed)}</span></li>`)}
@@ -116,16 +116,16 @@ function outlook({plan, error}, prefix) {
     ${caveats(plan, prefix).map(text => html`<p>${text}</p>`)}`;
 }
 
-/** Return sentences on all that does not come back as it was. */
+/** Return warnings about files that cannot be restored exactly. */
 function caveats({remarks, wholeSince}, prefix) {
   const said = [...remarks.values()].map(({key, detail, others}) =>
     `“${readable(key.slice(prefix.length) || key)}”${others ? ` and ${count(others)} more` : ""}: ${detail}`);
-  return wholeSince ? [...said, `Files that were deleted before ${time(wholeSince)} may be gone without a trace.`] : said;
+  return wholeSince ? [...said, `Files that were deleted before ${time(wholeSince)} may be unrecoverable.`] : said;
 }
 
 const summary = (sum, prefix) => [
   sum.restored ? `Restored ${files(sum.restored)}.` : "No file was restored.",
   sum.deleted ? `Deleted ${files(sum.deleted)} that did not exist then.` : "",
-  sum.next === null ? "" : "You have stopped the restore before its end.",
+  sum.next === null ? "" : "The restore was cancelled before it finished.",
   ...caveats(sum, prefix),
 ].join(" ");

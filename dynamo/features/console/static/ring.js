@@ -1,4 +1,4 @@
-// A small ring that shows where the copies or fragments of one file are.
+// A small ring diagram with the replicas or fragments of one file.
 import {nothing, svg} from "./vendor/lit-html.js";
 import {signOf, wordsOf} from "./file_fragments.js";
 import {NAMED_MAX, bands, byName, colourOf, curve, point, sector, shortName, spread} from "./ring_shapes.js";
@@ -8,15 +8,9 @@ const SLOTS = 64;
 const NODE = 16;
 
 /**
- * Draw the ring with the place of a file, and lines to the nodes that have its copies.
- *
- * @param {object} file
- * @param {object} file.ring the answer of `/v1/ring`
- * @param {{name: string}[]} file.members the members of the cluster
- * @param {number} file.partition
- * @param {string[]} file.preference the owners of the file
- * @param {object[]} file.replicas from the answer of `/v1/ring/BUCKET/KEY`, as the two before
- * @param {object[]} file.large its versions that a code concerns. Of a coded one the fragments are drawn.
+ * Draw a file's partition, with lines to the nodes that hold its replicas or fragments. `ring` is
+ * the response of `/v1/ring`, `members` lists the cluster's members, and the rest comes from
+ * `locate`.
  */
 export function fileRing({ring, members, partition, preference, replicas, large}) {
   const turn = (partition + 0.5) / ring.partitions;
@@ -33,10 +27,7 @@ export function fileRing({ring, members, partition, preference, replicas, large}
   </svg>`;
 }
 
-/**
- * Return the copies with what is drawn of each: its number, and if it is there, away or for another.
- * A node that would stand in for an owner is left out until it has something.
- */
+/** Return the number and state of each replica. Fallbacks that hold nothing are omitted. */
 function copiesOf(replicas, preference) {
   const shown = replicas.filter(({name, versions}) => preference.includes(name) || versions.length);
   return shown.map(replica => {
@@ -48,15 +39,15 @@ function copiesOf(replicas, preference) {
   });
 }
 
-/** Return the holders of fragments as `copiesOf` returns copies. Old fragments are left out. */
+/** Return the fragment holders in the format of `copiesOf`, omitting outgoing fragments. */
 const holdersOf = fragments => fragments.filter(({state}) => state !== "moving").map(fragment => ({
   name: fragment.node, number: signOf(fragment), state: fragment.state === "there" ? "here" : fragment.state, fragment}));
 
 const WORDS = {
-  here: copy => `${copy.name} has copy ${copy.number}`,
-  missing: copy => `${copy.name} does not have copy ${copy.number} yet`,
-  away: copy => `${copy.name}, which has copy ${copy.number}, is away`,
-  "stands-in": copy => `${copy.name} keeps a copy for ${copy.for.join(" and ")}`,
+  here: copy => `${copy.name} has replica ${copy.number}`,
+  missing: copy => `${copy.name} does not have replica ${copy.number} yet`,
+  away: copy => `${copy.name}, which has replica ${copy.number}, is down`,
+  "stands-in": copy => `${copy.name} holds a hint for ${copy.for.join(" and ")}`,
 };
 
 const said = copies => `${copies.map(copy => (copy.fragment ? `${copy.name} ${wordsOf(copy.fragment)}` : WORDS[copy.state](copy))).join("; ")}.`;

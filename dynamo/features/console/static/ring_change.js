@@ -1,4 +1,4 @@
-// Changes of the ring: a node leaves, is removed or is replaced. The plan always comes first.
+// The dialog for decommissioning, removing or replacing a node. It shows the plan first.
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {get, post} from "./api.js";
 import {cluster, memberNamed} from "./cluster_state.js";
@@ -6,14 +6,14 @@ import {duration, size} from "./format.js";
 import {consoleOf} from "./seen_by.js";
 
 const QUESTIONS = {
-  leave: name => `Take ${name} out of the cluster?`,
-  remove: name => `Is ${name} gone for good?`,
+  leave: name => `Decommission ${name}?`,
+  remove: name => `Remove ${name} permanently?`,
 };
 const EFFECTS = {
   leave: name => `${name} hands its data over to the other nodes, and leaves when they have all of it.`,
-  remove: name => `The other nodes copy what ${name} had from each other. If ${name} comes back later, it has to join anew.`,
+  remove: name => `The other nodes re-replicate the data of ${name}. If ${name} comes back later, it has to join as a new node.`,
 };
-const VERBS = {leave: name => `Let ${name} leave`, remove: name => `Remove ${name}`};
+const VERBS = {leave: name => `Decommission ${name}`, remove: name => `Remove ${name}`};
 
 const dialog = document.createElement("dialog");
 dialog.className = "plan";
@@ -49,9 +49,9 @@ async function change(kind, name, told) {
   if (kind === "remove") {
     await post("v1/cluster/remove", {name, ...told});
   } else {
-    // Only the node itself can leave. Behind a proxy another one may answer now.
+    // A leave request must go to the leaving node, but a proxy may route it elsewhere.
     const {node} = await get("healthz");
-    if (node !== name) throw new Error(`${node} answers here now, and not ${name}. Load the page again.`);
+    if (node !== name) throw new Error(`This address now leads to ${node}, not ${name}. Reload the page.`);
     await post("v1/cluster/leave", told);
   }
   dialog.close();
@@ -64,17 +64,17 @@ function lastStep(force) {
   if (kind === "leave" && name !== cluster.node) {
     return html`<a class="button" href=${consoleOf(memberNamed(name))}>Continue at ${name}</a>`;
   }
-  return html`<button class="danger" ?disabled=${busy} @click=${() => begin(force)}>${VERBS[kind](name)}${asked.plan.loss ? ", and accept the loss" : force ? ", with fewer copies" : ""}</button>`;
+  return html`<button class="danger" ?disabled=${busy} @click=${() => begin(force)}>${VERBS[kind](name)}${asked.plan.loss ? ", and accept the loss" : force ? ", with fewer replicas" : ""}</button>`;
 }
 
 function draw() {
   const {kind, name, plan, error} = asked;
-  // The API says how a program can insist. Here the button says it.
+  // Strip the API's advice to send `force`; the button offers that instead.
   const [why, insist] = plan?.why_not?.split(/, or send (?=\{"force")/) ?? [];
   render(html`<h2 id="plan-title">${QUESTIONS[kind](name)}</h2>
     <p>${EFFECTS[kind](name)}</p>
     ${plan ? facts(plan) : error ? nothing : html`<p class="dim" role="status">Making a plan…</p>`}
-    ${plan?.lowest_copies === 0 ? html`<p class="notice bad">Some files have no complete copy on the nodes that are up now.${kind === "remove" ? ` What only ${name} has will be lost.` : ""}</p>` : nothing}
+    ${plan?.lowest_copies === 0 ? html`<p class="notice bad">Some files have no complete replica on the nodes that are up now.${kind === "remove" ? ` Data stored only on ${name} will be lost.` : ""}</p>` : nothing}
     ${plan?.loss ? html`<p class="notice bad wrap">${name} cannot hand over its data. ${plan.loss}</p>` : nothing}
     ${plan?.notes?.map(note => html`<p class="wrap">${note}</p>`)}
     ${plan?.warnings?.map(warning => html`<p class="notice bad wrap">${warning}</p>`)}
@@ -87,16 +87,16 @@ function draw() {
 
 const facts = plan => html`<dl class="facts">
   <div><dt>To copy</dt><dd>${size(plan.bytes)}</dd></div>
-  <div><dt>Takes about</dt><dd>${duration(plan.seconds)}</dd></div>
-  <div><dt>Copies of each file ${plan.notes?.length || plan.warnings?.length ? "that is not coded" : "meanwhile"}</dt><dd>${plan.lowest_copies} or more</dd></div>
+  <div><dt>Estimated time</dt><dd>${duration(plan.seconds)}</dd></div>
+  <div><dt>Replicas of each file ${plan.notes?.length || plan.warnings?.length ? "that is not erasure-coded" : "meanwhile"}</dt><dd>${plan.lowest_copies} or more</dd></div>
 </dl>`;
 
-/** Return how to put a new machine in the place of a dead one. */
+/** Render the instructions for replacing a dead node. */
 function replacement(name) {
   const zone = memberNamed(name)?.zone;
   const seed = cluster.members.find(member => member.name === cluster.node);
   return html`<details><summary>Replace it with a new machine instead</summary>
-    <p>Start a node with an empty data folder under the same name. It gets all data of the old one from the others. Its configuration needs:</p>
+    <p>Start a node with an empty data directory under the same name. It gets all data of the old one from the others. Its configuration needs:</p>
     <pre>node: {name: ${JSON.stringify(name)}, zone: ${JSON.stringify(zone ?? "z1")}}
 cluster: {seeds: [${JSON.stringify(seed?.cluster ?? "")}]}</pre></details>`;
 }

@@ -1,4 +1,4 @@
-// The nodes inside the ring, and lines between those that work for each other.
+// Draws the nodes inside the ring, with lines for hints and transfers.
 import {nothing, svg} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count} from "./format.js";
@@ -6,7 +6,7 @@ import {isAway, kindOf, wordsOf} from "./member_state.js";
 import {colourOf, curve, shortName, spread} from "./ring_shapes.js";
 
 const CIRCLE = 22;
-/** With more nodes, there is no room for numbers between them. */
+/** With more nodes than this, the hint counts do not fit. */
 const LABELLED_MAX = 8;
 
 /** Return the nodes as circles with their names. `point` is called with the name that has the focus. */
@@ -18,14 +18,14 @@ export function innerNodes(point) {
     ${members.map(member => node(member, places.get(member.name), point))}`;
 }
 
-/** Return lines to members that are away, from each one that keeps writes for them. */
+/** Return lines from members that hold hints to members that are down. */
 function keepers() {
   const away = cluster.members.filter(isAway);
   const keeping = cluster.members.filter(member => member.hints && !isAway(member));
   return away.flatMap(gone => keeping.map(member => ({from: member.name, to: gone.name, kind: "keeps"})));
 }
 
-/** Return lines to members that have just come back, along which they get what they missed. */
+/** Return lines for the hinted handoff to members that just came back up. */
 function returning() {
   return [...cluster.returned].flatMap(([to, {kept}]) =>
     [...kept.keys()].filter(from => from !== to).map(from => ({from, to, kind: "returns"})));
@@ -53,6 +53,6 @@ function node(member, [x, y], point) {
     transform=${`translate(${x} ${y})`} aria-label=${`${name}, ${wordsOf(member)}`}
     @pointerenter=${() => point(name)} @pointerleave=${leave} @focus=${() => point(name)} @blur=${leave}>
     <circle r=${CIRCLE}></circle><text>${shortName(name)}</text>
-    ${member.hints && !isAway(member) && cluster.members.length <= LABELLED_MAX ? svg`<text class="keeps" y=${CIRCLE + 14}>keeps ${count(member.hints)}</text>` : nothing}
+    ${member.hints && !isAway(member) && cluster.members.length <= LABELLED_MAX ? svg`<text class="keeps" y=${CIRCLE + 14}>hints: ${count(member.hints)}</text>` : nothing}
   </a>`;
 }

@@ -1,23 +1,17 @@
-// The places of the ring as the Cluster page draws them: which cell has which colour.
+// Computes the cells of the Cluster page's ring diagram, and their colours.
 import {bands, colourOf, sector} from "./ring_shapes.js";
 
 export const SHAPE = {outer: 238, depth: 62};
 const SLOTS = 128;
 
-/** Return the number of slots that are drawn. Each stands for one or more places. */
+/** Return the number of sectors drawn. Each represents one or more partitions. */
 export const slotsOf = ring => Math.min(SLOTS, ring.owners.length);
 
 /**
- * Return the paths of all places, by their class.
- *
- * @param {object} ring the answer of `/v1/ring`
- * @param {object} seen
- * @param {Set<string>} seen.away members out of reach
- * @param {boolean} seen.many true if there are too many members for a colour each
- * @param {{gone: number, lost: number}} seen.shares shares of the places that lack a copy, and of
- *   those that cannot be read
- * @param {number} seen.moved share of the moving places that have arrived
- * @returns {Map<string, string>}
+ * Return a map from CSS class to SVG path for all cells. `ring` is the response of `/v1/ring`, and
+ * `away` the set of unreachable members. `many` is true if there are too many members for a colour
+ * each. `shares` has the fractions of degraded (`gone`) and unavailable (`lost`) partitions.
+ * `moved` is the progress of a ring change, from 0 to 1.
  */
 export function drawPlaces(ring, {away, many, shares, moved}) {
   const isGone = owner => away.has(ring.members[owner]);
@@ -50,11 +44,10 @@ function pencil(ring) {
 }
 
 /**
- * Choose a row of owners for each slot, so that as many slots have a strong colour as it is true.
- *
- * A slot shows its first row. If that hides all trouble, other rows are taken. In a large ring each
- * row is the worst of many places. Then three dead nodes of a thousand would look like half of the
- * ring, so most of these slots are `pale`.
+ * Choose a row of owners for each sector, so that the highlighted fraction matches reality. A
+ * sector shows its first row, unless that would hide every problem. In a large ring each row is the
+ * worst of many partitions, so three dead nodes of a thousand would colour half the ring; the
+ * excess sectors are therefore `pale`.
  */
 function sample(ring, kinds, shares) {
   const slots = slotsOf(ring);
@@ -79,7 +72,7 @@ function sample(ring, kinds, shares) {
 /** Return the numbers below a power of two in an order that looks random and is always the same. */
 const mixedUp = count => Array.from({length: count}, (_, index) => (index * 37) % count);
 
-/** Return the slot and band of each copy that moves to a new owner. */
+/** Return the sector and band of each replica that moves to a new owner. */
 function movingCells(ring, rows) {
   return mixedUp(rows.length).flatMap(slot => {
     const before = ring.owners[rows[slot]];
@@ -88,7 +81,7 @@ function movingCells(ring, rows) {
   });
 }
 
-/** Return the number of copies that move to a new owner, in all partitions. */
+/** Count the partition replicas that move to a new owner. */
 export function countMoving(ring) {
   if (!ring?.next_owners) return 0;
   let moving = 0;
@@ -104,7 +97,7 @@ export function ownersOf(ring, slot) {
   return row.map(owner => ring.members[owner]);
 }
 
-/** Return the path of the places that a member owns. */
+/** Return the SVG path of the cells that a member owns. */
 export function placesOf(ring, name) {
   const {add, drawn} = pencil(ring);
   for (let slot = 0; slot < slotsOf(ring); slot += 1) {

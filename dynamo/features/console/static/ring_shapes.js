@@ -1,6 +1,5 @@
-// Shapes on a ring, and which places and owners they show.
-//
-// Angles are turns: 0 is at the top and 0.25 at the right. The centre is at 0, 0.
+// Geometry, colours and labels for ring diagrams. Angles are in turns: 0 is the top and 0.25 the
+// right. The centre is at 0, 0.
 
 /** Up to this many nodes are circles with names. More of them are ticks. */
 export const NAMED_MAX = 12;
@@ -28,16 +27,15 @@ export function curve([x1, y1], [x2, y2], reach = 500) {
   return `M${x1} ${y1}Q${middle} ${x2} ${y2}`;
 }
 
-/** Return the place of each node on a circle inside the ring. */
+/** Return the position of each node on a circle inside the ring. */
 export function spread(names, radius) {
   const turn = index => (index + 0.5) / names.length;
   return new Map(names.map((name, index) => [name, point(names.length > 1 ? turn(index) : 0, names.length > 1 ? radius : 0)]));
 }
 
 /**
- * Return the inner and outer distance of each band. The first copy is in the outermost band.
- * @param {number} copies
- * @param {{outer: number, depth: number}} shape depth of all bands together
+ * Return the inner and outer radius of each replica's band, outermost first. `depth` is the width
+ * of all bands together.
  */
 export function bands(copies, {outer, depth}) {
   const each = depth / Math.max(copies, 3);
@@ -67,7 +65,7 @@ function domainOf([first, ...others]) {
 /** Return the class of a node's pale colour. */
 export const colourOf = name => `own${colours.get(name) ?? 0}`;
 
-/** Return names in the order that people expect: n2 before n10. */
+/** Compare names in natural order: n2 before n10. */
 export const byName = new Intl.Collator("en", {numeric: true}).compare;
 
 /** Return a name that fits into a circle. The end tells nodes apart, as in storage-17. */

@@ -1,4 +1,4 @@
-// The ring as a table, for people who cannot see or point at the picture.
+// An accessible table with the same data as the ring diagram.
 import {html, nothing} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count} from "./format.js";
@@ -8,12 +8,12 @@ const ROWS_MAX = 50;
 let open = false;
 let counted = {ring: null, places: []};
 
-/** Return the table, folded until somebody opens it. */
+/** Render the table, collapsed by default. */
 export function ringTable() {
   const {ring, members, partitions} = cluster;
   if (!ring) return nothing;
   const toggled = event => (open = event.target.open);
-  return html`<details class="ring-table" @toggle=${toggled}><summary>The same as a table</summary>${open ? table(ring, members, partitions) : nothing}</details>`;
+  return html`<details class="ring-table" @toggle=${toggled}><summary>Show as a table</summary>${open ? table(ring, members, partitions) : nothing}</details>`;
 }
 
 function table(ring, members, partitions) {
@@ -21,14 +21,14 @@ function table(ring, members, partitions) {
   const bands = Array.from({length: ring.copies}, (_, band) => band);
   const places = countPlaces(ring);
   const listed = byNeed(members).slice(0, ROWS_MAX);
-  return html`<p>Of ${count(ring.partitions)} places ${count(whole)} have all copies, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.${unknown ? ` ${count(unknown)} are not verified.` : ""}</p>
-    <table><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Copy ${band + 1}</th>`)}</tr></thead>
+  return html`<p>Of ${count(ring.partitions)} partitions, ${count(whole)} have all replicas, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.${unknown ? ` ${count(unknown)} are not verified.` : ""}</p>
+    <table><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Replica ${band + 1}</th>`)}</tr></thead>
       <tbody>${listed.map(member => html`<tr><th scope="row">${member.name}</th><td>${wordsOf(member)}</td>
         ${bands.map(band => html`<td class="number">${count(places.get(member.name)?.[band] ?? 0)}</td>`)}</tr>`)}</tbody></table>
     ${members.length > ROWS_MAX ? html`<p class="dim">These are the first ${ROWS_MAX} of ${count(members.length)} nodes.</p>` : nothing}`;
 }
 
-/** Return for each node in how many places it has the first copy, the second, and so on. */
+/** Count each node's partitions by its position in the preference list. */
 function countPlaces(ring) {
   if (counted.ring === ring) return counted.places;
   const places = new Map(ring.members.map(name => [name, Array(ring.copies).fill(0)]));

@@ -1,4 +1,4 @@
-// The nodes of a large cluster, as ticks inside the ring. Only those that need somebody have names.
+// Draws the nodes of a large cluster as ticks. Only nodes that need attention are labelled.
 import {nothing, svg} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count, size} from "./format.js";

@@ -1,4 +1,4 @@
-// The room of the cluster: how much is used, by which buckets, how it grew, and when it is full.
+// The Capacity card: usage by bucket, growth, and a forecast.
 import {html, nothing, svg} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
@@ -13,23 +13,23 @@ const WIDTH = 600;
 const HEIGHT = 72;
 
 let told = null;
-/** The buckets whose code is in use. */
+/** The buckets that use erasure coding. */
 let coded = [];
 let error = null;
 let isDue = true;
 
-/** Return true if some files lie in fragments, as far as the card knows. */
+/** Return true if the last response reported erasure-coded files. */
 export const hasCodedFiles = () => coded.some(bucket => bucket.coded_bytes);
 
-/** Return the card. While it is shown, it asks the node again from time to time. */
+/** Render the card, which polls the node while it is shown. */
 export function roomCard() {
   if (isDue) refresh();
-  // The visitor may not see the room, or the node has a release that does not know it.
+  // The user lacks permission, or the node's release has no such route.
   if ([401, 403, 404].includes(error?.status)) return nothing;
   const isKnown = told?.used != null && told.fits != null;
-  const why = error?.message ?? (told ? "The node does not know the room yet." : "Loading…");
+  const why = error?.message ?? (told ? "The capacity is not known yet." : "Loading…");
   return html`<section class="card room" aria-labelledby="room-title">
-    <div class="card-head"><h2 id="room-title">Room</h2>${isKnown ? outlook() : nothing}</div>
+    <div class="card-head"><h2 id="room-title">Capacity</h2>${isKnown ? outlook() : nothing}</div>
     ${isKnown ? html`${usage()}${codes()}<div class="room-parts">${buckets()}${growth()}</div>` : html`<p class="dim">${why}</p>`}
   </section>`;
 }
@@ -56,8 +56,8 @@ async function refresh() {
 function outlook() {
   const {full_in_seconds: seconds, full_first: node} = told;
   if (seconds == null) return html`<span class="dim">${told.growth ? "No disk is filling up." : ""}</span>`;
-  if (seconds >= FAR_S) return html`<span class="dim">At this pace it lasts for more than five years.</span>`;
-  return html`<span class=${seconds < SOON_S ? "warn" : "dim"}>At this pace ${node} is full in ${longTime(seconds)}.</span>`;
+  if (seconds >= FAR_S) return html`<span class="dim">At this rate the capacity lasts for more than five years.</span>`;
+  return html`<span class=${seconds < SOON_S ? "warn" : "dim"}>At this rate ${node} will be full in ${longTime(seconds)}.</span>`;
 }
 
 /** Return the largest buckets, and the others as one part. Each has the class of its colour. */
@@ -77,19 +77,19 @@ function usage() {
     end += width;
     return svg`<rect class=${kind} x=${`${start}%`} width=${`${width}%`} height="100%"></rect>`;
   });
-  return html`<p class="room-sum"><b>${size(used)}</b> used <span class="dim">·</span> <b>${size(fits)}</b> more fit${
-      Object.entries(told.fits_coded ?? {}).map(([code, bytes]) => html`, or <b>${size(bytes)}</b> coded as ${code}`)}</p>
+  return html`<p class="room-sum"><b>${size(used)}</b> used <span class="dim">·</span> <b>${size(fits)}</b> available${
+      Object.entries(told.fits_coded ?? {}).map(([code, bytes]) => html`, or <b>${size(bytes)}</b> with ${code} erasure coding`)}</p>
     <svg class="room-bar" height="10" aria-hidden="true">${pieces}</svg>
-    <p class="dim">${copies > 1 ? `Each file ${coded.length ? "that is not coded " : ""}has ${copies} copies.` : ""} The disks have ${size(disks.free)} free of ${size(disks.size)}.
-      ${missing.length ? `That is without ${names(missing)}, whose room is not known now.` : ""}
-      ${error ? html`<span class="warn">These numbers may be old. ${error.message}</span>` : nothing}</p>`;
+    <p class="dim">${copies > 1 ? `Each file ${coded.length ? "that is not erasure-coded " : ""}has ${copies} replicas.` : ""} The disks have ${size(disks.free)} free of ${size(disks.size)}.
+      ${missing.length ? `This excludes ${names(missing)}, whose capacity is currently unknown.` : ""}
+      ${error ? html`<span class="warn">These numbers may be out of date. ${error.message}</span>` : nothing}</p>`;
 }
 
 function codes() {
   if (!coded.length) return nothing;
   const sum = name => size(coded.reduce((bytes, bucket) => bytes + bucket[`${name}_bytes`], 0));
-  return html`<p class="dim room-codes">${coded.every(({exact}) => exact) ? "" : "About "}${sum("coded")} are coded, which saves ${sum("saved")} on the disks.
-    ${coded.some(bucket => bucket.waiting_bytes) ? `${sum("waiting")} wait to be coded.` : ""}</p>`;
+  return html`<p class="dim room-codes">${coded.every(({exact}) => exact) ? "" : "About "}${sum("coded")} are erasure-coded, which saves ${sum("saved")} on the disks.
+    ${coded.some(bucket => bucket.waiting_bytes) ? `${sum("waiting")} are pending.` : ""}</p>`;
 }
 
 function buckets() {
@@ -100,10 +100,10 @@ function buckets() {
 }
 
 function growth() {
-  if (!told.growth) return html`<p class="dim">The growth is known after the first hour.</p>`;
+  if (!told.growth) return html`<p class="dim">The growth rate is available after the first hour.</p>`;
   const {bytes, days} = told.growth;
   const change = bytes ? `${bytes > 0 ? "grew" : "shrank"} by ${size(Math.abs(bytes))}` : "did not grow";
-  return html`<div class="room-growth"><p>Files ${change} in ${longTime(days * DAY_S)}.</p>${chart(told.history)}</div>`;
+  return html`<div class="room-growth"><p>Usage ${change} in ${longTime(days * DAY_S)}.</p>${chart(told.history)}</div>`;
 }
 
 /** Return the used bytes over time as a line. Its axis begins at 0. */

@@ -1,4 +1,4 @@
-// The field "Where is the file…" in the header. The key "/" leads to it.
+// The file search field in the header. Pressing "/" focuses it.
 import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {get, pathOf} from "./api.js";

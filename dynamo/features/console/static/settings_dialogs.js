@@ -1,6 +1,5 @@
-// The dialogs that change a bucket's settings. Each says what it will do to the files that are there.
-//
-// Each takes the bucket with its settings, and a function that reads them again.
+// The dialogs that change a bucket's settings. Each explains its effect on existing files, and
+// takes the bucket and a function that reloads it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
@@ -16,18 +15,18 @@ const PAUSE_MS = 300;
 
 /** The kinds of public access, each with its name and what it means. */
 export const OPEN = {
-  "": ["Only keys", "Nobody reads a file without a key, or a link that a key has signed."],
+  "": ["Only keys", "Reading a file requires an access key or a presigned URL."],
   read: ["Anybody with the address of a file", "Whoever knows or guesses the name of a file can read it."],
   list: ["Anybody", "Whoever reaches a node can list and read all files."],
 };
-/** The ages from which files may be coded, in seconds. */
+/** The choices for the minimum file age for erasure coding, in seconds. */
 const AGES = [0, 3600, 86400, 7 * 86400, 30 * 86400];
 const METHODS = {read: ["GET", "HEAD"], write: ["GET", "HEAD", "PUT", "POST"], all: ["GET", "HEAD", "PUT", "POST", "DELETE"]};
 
 const putSettings = (bucket, settings) => post(`${pathOf(bucket.name)}/settings`, settings, "PUT");
 const putProperties = (bucket, changed) => post(pathOf(bucket.name), changed, "PUT");
 
-/** Change a list of rules as it is now. Somebody else may have changed it since the page was read. */
+/** Reload a list of rules before editing it, to preserve concurrent changes. */
 async function editRules(bucket, name, edit) {
   await putSettings(bucket, {[name]: edit((await get(`${pathOf(bucket.name)}/settings`))[name])});
 }
@@ -36,7 +35,7 @@ async function editRules(bucket, name, edit) {
 function ask(changed, {first = {}, form = () => nothing, effect, save, button = "Save", ...more}) {
   const content = ({fields}) => {
     const given = Object.keys(fields).length ? fields : first;
-    return html`${form(given)}<div class="effect" role="status"><b>The files that are there</b><p>${effect(given)}</p></div>`;
+    return html`${form(given)}<div class="effect" role="status"><b>Effect on existing files</b><p>${effect(given)}</p></div>`;
   };
   return openDialog({...more, button, content, act: fields => save(fields).finally(changed)});
 }
@@ -45,7 +44,7 @@ const choice = (name, value, first, text, more) => html`<label class="choice">
   <input type="radio" name=${name} value=${value} ?checked=${value === first} ?autofocus=${value === first}>
   <span><b>${text}</b><span class="dim">${more}</span></span></label>`;
 
-/** Return the files that a prefix chooses, in words. */
+/** Describe the files that match a prefix. */
 export const filesOf = prefix => (prefix ? html`Files that begin with “<bdi>${readable(prefix)}</bdi>”` : "All files");
 
 export function versioning(bucket, changed) {
@@ -55,16 +54,16 @@ export function versioning(bucket, changed) {
     title: "Old versions",
     first,
     form: fields => html`
-      ${choice("state", "on", "on", "Keep old versions", "What is replaced or deleted can be restored. Old versions take room.")}
-      ${state === "off" || locks ? nothing : choice("state", "paused", "on", "Pause", "What is written from now on is gone for good when it is replaced or deleted.")}
-      <label>Remove an old version after so many days ${wholeField("days", first.days, "never")}</label>
-      <label ?hidden=${!fields.days}>But always keep so many old versions of each file
+      ${choice("state", "on", "on", "Keep old versions", "What is replaced or deleted can be restored. Old versions use disk space.")}
+      ${state === "off" || locks ? nothing : choice("state", "paused", "on", "Pause", "New writes are lost permanently when they are replaced or deleted.")}
+      <label>Remove an old version after this many days ${wholeField("days", first.days, "never")}</label>
+      <label ?hidden=${!fields.days}>But always keep this many old versions of each file
         ${wholeField("kept", first.kept, "none")}</label>`,
     effect: fields => [
       state === "off" ? "Each file becomes its own first version. What was deleted before does not come back." : "The files stay as they are.",
       fields.state === "paused" ? "The next change of a file also replaces the version that it had before versioning was on." : "",
-      state !== "off" && wholeOf(fields.days) ? `Versions that were replaced or deleted more than ${days(wholeOf(fields.days))} ago are removed for good within hours.` : "",
-      conflicts === "latest" ? "" : "If a file has two versions now because two clients wrote it at once, only the newest stays.",
+      state !== "off" && wholeOf(fields.days) ? `Versions that were replaced or deleted more than ${days(wholeOf(fields.days))} ago are removed permanently within hours.` : "",
+      conflicts === "latest" ? "" : "If a file has siblings, only the newest is kept.",
       state === "off" ? "Later you can pause versioning, but not undo it." : "",
     ].join(" "),
     save: async fields => {
@@ -90,25 +89,25 @@ export function addExpiry(bucket, changed) {
       Object.assign(seen, {prefix, page: null});
       setTimeout(look, PAUSE_MS, prefix);
     }
-    if (!age) return "The rule holds for them too, by the day on which each was written.";
+    if (!age) return "The rule applies to them too, based on when each was written.";
     const old = seen.page?.objects.filter(file => now() - Date.parse(file.modified) > age * DAY_MS).length;
     const isAll = seen.page?.next === null;
     const which = old ? `${isAll ? "" : "At least "}${files(old)} ${old === 1 ? "is" : "are"} older already, and will be deleted within hours.`
       : isAll ? "None is that old yet. Each is deleted when it is." : "Those that are older already will be deleted within hours.";
-    return `${which} ${bucket.versioning === "on" ? "They stay as old versions, and can be restored." : "Nobody can bring them back."}`;
+    return `${which} ${bucket.versioning === "on" ? "They stay as old versions, and can be restored." : "This cannot be undone."}`;
   };
   const dialog = ask(changed, {
     title: "Delete files by their age",
     button: "Add the rule",
     isDangerous: bucket.versioning !== "on",
     form: () => html`<label>Files that begin with <input name="prefix" autofocus autocomplete="off" placeholder="all files"></label>
-      <label>Delete them so many days after they were written ${wholeField("days", "", "", true)}</label>`,
+      <label>Delete them this many days after they were written ${wholeField("days", "", "", true)}</label>`,
     effect,
     save: fields => editRules(bucket, "expiry", rules => [...rules, {prefix: fields.prefix, days: wholeOf(fields.days)}]),
   });
 }
 
-/** Ask, and then remove a rule from the setting `name`. */
+/** Remove a rule from the setting `name` after confirmation. */
 export function removeRule(bucket, name, rule, changed) {
   ask(changed, {
     title: "Remove this rule?",
@@ -122,16 +121,16 @@ export function removeRule(bucket, name, rule, changed) {
 export function quota(bucket, changed) {
   const first = {most: bucket.max_bytes === null ? "" : `${bucket.max_bytes / GB} GB`};
   const effect = ({most}) => {
-    if (!sizeText(most)) return "They stay, and the bucket takes more as long as the disks have room.";
+    if (!sizeText(most)) return "They are kept, and the bucket can grow until the disks are full.";
     const bytes = guessBytes(sizeText(most));
-    if (bucket.bytes > bytes) return `None is deleted. They take ${size(bucket.bytes)}, which is more, so the bucket refuses new files at once.`;
+    if (bucket.bytes > bytes) return `None is deleted. They take ${size(bucket.bytes)}, which is more, so the bucket immediately rejects new files.`;
     const limit = Number.isNaN(bytes) ? "this size" : size(bytes);
-    return `None is deleted. At ${limit} the bucket refuses new files.${bucket.versioning === "off" ? "" : " Old versions count too."}`;
+    return `None is deleted. At ${limit} the bucket rejects new files.${bucket.versioning === "off" ? "" : " Old versions count too."}`;
   };
   ask(changed, {
     title: "Size limit",
     first,
-    form: () => html`<label>Largest size of all files together, in GB or with a unit such as MB
+    form: () => html`<label>Maximum total size, in GB or with a unit such as MB
       <input name="most" autocomplete="off" placeholder="no limit" autofocus value=${first.most}></label>`,
     effect,
     save: ({most}) => putProperties(bucket, {max_bytes: sizeText(most)}),
@@ -144,8 +143,8 @@ export function openness(bucket, changed) {
     title: "Who may read without a key",
     first,
     form: () => Object.entries(OPEN).map(([value, [text, more]]) => choice("open", value, first.open, text, more)),
-    effect: ({open}) => (open ? `All of them are public at once${bucket.versioning === "off" ? "" : ", also their old versions"}. To write still needs a key.`
-      : "Their plain addresses need a key. Links that a key has signed work until they end."),
+    effect: ({open}) => (open ? `All of them become public immediately${bucket.versioning === "off" ? "" : ", also their old versions"}. Writing still needs a key.`
+      : "Their plain addresses need a key. Presigned URLs work until they expire."),
     save: ({open}) => putProperties(bucket, {public: open || null}),
   });
 }
@@ -158,9 +157,9 @@ export function website(bucket, changed) {
     title: "Web site",
     first: {state: "on"},
     form: ({state}) => html`${choice("state", "on", "on", "Serve the files as a site", "Its pages run their scripts, on a host name of their own.")}
-      ${bucket.website ? choice("state", "off", "on", "Switch off", "Its redirects are forgotten too.") : nothing}
-      ${page(state, "The page of each folder", "index", index, "index.html")}
-      ${page(state, "The page for what is missing", "error", error, "none")}`,
+      ${bucket.website ? choice("state", "off", "on", "Switch off", "Its redirects are removed too.") : nothing}
+      ${page(state, "Index document", "index", index, "index.html")}
+      ${page(state, "Error document", "error", error, "none")}`,
     effect: () => "They stay as they are. Visitors get only those that are public.",
     save: fields => putSettings(bucket, {website: fields.state === "on" ? {index: fields.index, error: fields.error} : null}),
   });
@@ -168,7 +167,7 @@ export function website(bucket, changed) {
 
 export function addSite(bucket, changed) {
   const save = async ({site, may}) => {
-    // A browser names a site without a path, so a rule with one would never fit.
+    // An Origin header has no path, so a rule with a path would never match.
     const origin = /^(\*$|https?:\/\/[^/\s?#]+)/.exec(site.trim().toLowerCase())?.[0];
     if (!origin) throw new Error("Write the site like https://example.com, or * for every site.");
     await editRules(bucket, "cors", rules => [...rules, {origins: [origin], methods: METHODS[may], headers: ["*"], exposed: ["ETag"]}]);
@@ -180,7 +179,7 @@ export function addSite(bucket, changed) {
         <input name="site" required autofocus autocomplete="off" spellcheck="false" placeholder="https://example.com"></label>
       <label>Its scripts may <select name="may"><option value="read">read files</option><option value="write">read and upload files</option>
         <option value="all">read, upload and delete files</option></select></label>`,
-    effect: () => "They stay as they are. Where a key or a signed link is needed, the site needs one too.",
+    effect: () => "They stay as they are. Where a key or a presigned URL is needed, the site needs one too.",
     save,
   });
 }
@@ -198,14 +197,17 @@ export function encryption(bucket, changed) {
   });
 }
 
-/** Return when files are coded, in words. */
-export const ageWords = seconds => (seconds ? `when they are ${{3600: "an hour", 86400: "a day"}[seconds] ?? duration(seconds)} old` : "at once");
+/** Describe the minimum file age for erasure coding. */
+export const ageWords = seconds => (seconds ? `when they are ${{3600: "an hour", 86400: "a day"}[seconds] ?? duration(seconds)} old` : "immediately");
 
 export function code(bucket, changed) {
   const [present, path] = [bucket.code, `${pathOf(bucket.name)}/code`];
   const first = {state: "on", code: present.code === "off" ? "4+2" : present.code, after: present.after_s};
   const wanted = fields => (fields.state === "on" ? fields.code.replaceAll(" ", "") : "off");
-  /** What the node says of the code in the form. `needsForce` also follows a refusal for lack of room. */
+  /**
+   * The node's assessment of the scheme in the form. A rejection for lack of space also sets
+   * `needsForce`.
+   */
   let trial = {code: null};
   const look = async mine => {
     if (mine !== trial) return;
@@ -216,20 +218,20 @@ export function code(bucket, changed) {
   const form = fields => {
     if (wanted(fields) !== trial.code) setTimeout(look, trial.code === null ? 0 : PAUSE_MS, (trial = {code: wanted(fields)}));
     const isOff = fields.state === "off";
-    return html`${choice("state", "on", "on", "Keep large files in fragments", "Files above 1 MiB take less room. Programs use them as before.")}
-      ${present.code === "off" ? nothing : choice("state", "off", "on", "Keep full copies", "They are rebuilt faster, and more of them outlive a disaster.")}
-      <label ?hidden=${isOff}>The code, as K+M: a file is cut into K fragments, and M nodes may be lost
+    return html`${choice("state", "on", "on", "Erasure-code large files", "Files above 1 MiB use less disk space. Clients are not affected.")}
+      ${present.code === "off" ? nothing : choice("state", "off", "on", "Keep full replicas", "They are rebuilt faster, and more of them survive a disaster.")}
+      <label ?hidden=${isOff}>Scheme, as K+M: a file is split into K fragments, and M nodes may be lost
         <input name="code" value=${first.code} autocomplete="off" spellcheck="false"></label>
-      <label ?hidden=${isOff}>Code files <select name="after">${[...new Set([...AGES, first.after])].sort((a, b) => a - b).map(age =>
+      <label ?hidden=${isOff}>Convert files <select name="after">${[...new Set([...AGES, first.after])].sort((a, b) => a - b).map(age =>
         html`<option value=${age} ?selected=${age === first.after}>${ageWords(age)}</option>`)}</select></label>
       <div class="effect trial" role="status"><b>On this cluster</b>
-        <p class=${trial.error || trial.told?.needs_force ? "warn" : ""}>${trial.told?.says ?? trial.error?.message ?? "Asking the node…"}</p></div>
+        <p class=${trial.error || trial.told?.needs_force ? "warn" : ""}>${trial.told?.says ?? trial.error?.message ?? "Loading…"}</p></div>
       ${trial.needsForce ? html`<label class="choice"><input type="checkbox" name="force"><span><b>I accept the risk</b></span></label>` : nothing}`;
   };
   const effect = ({state}) => {
-    if (state === "off") return `They get their full copies back in the background, which takes about ${size(Math.max(present.saved_bytes, 0))} more on the disks.`;
-    if (trial.told?.in_use === "off") return "They keep or get full copies until the cluster has the nodes for a code.";
-    return "The large ones are coded in the background, and keep what they have until all fragments are safe. If more nodes are lost than the code survives, far more files are gone than with full copies.";
+    if (state === "off") return `They get their full replicas back in the background, which takes about ${size(Math.max(present.saved_bytes, 0))} more on the disks.`;
+    if (trial.told?.in_use === "off") return "They keep or get full replicas until the cluster has enough nodes for erasure coding.";
+    return "Large files are converted in the background, and keep their current redundancy until all fragments are safe. If more nodes are lost than the scheme tolerates, far more files are lost than with full replicas.";
   };
   const save = async fields => {
     const change = {code: wanted(fields), force: Boolean(fields.force), ...(fields.state === "on" && {after_s: Number(fields.after)})};
@@ -238,15 +240,15 @@ export function code(bucket, changed) {
       throw new Error(error.message.replace("ask again with force", "accept the risk above"));
     });
   };
-  const dialog = ask(changed, {title: "Erasure code", first, form, effect, save});
+  const dialog = ask(changed, {title: "Erasure coding", first, form, effect, save});
 }
 
 export function copies(bucket, changed) {
   ask(changed, {
-    title: "Copies",
+    title: "Replicas",
     form: () => propertyFields(bucket),
-    effect: ({conflicts = bucket.conflicts}) => `If you change the number of copies, the nodes adjust them in the background.${
-      conflicts === "latest" && bucket.conflicts !== "latest" ? " Of a file that has two versions now, only the newest stays." : ""}`,
+    effect: ({conflicts = bucket.conflicts}) => `If you change the replication factor, replicas are added or removed in the background.${
+      conflicts === "latest" && bucket.conflicts !== "latest" ? " If a file has siblings, only the newest is kept." : ""}`,
     save: fields => putProperties(bucket, properties(bucket, fields)),
   });
 }

@@ -14,7 +14,7 @@ import {addMirror, addWebhook, removeMirror, removeWebhook} from "./target_dialo
 export const title = "Settings";
 const FOLLOW_MS = 5000;
 
-/** `bucket` has the properties and the settings together. It is null until the node has told them. */
+/** `bucket` combines the properties and the settings. It is null until loaded. */
 let known = {name: null};
 
 export function leave() {
@@ -37,7 +37,10 @@ async function read() {
   keepFocus();
 }
 
-/** Return the bucket's code, or null if the node knows none. While it has one, follow its progress. */
+/**
+ * Return the bucket's erasure coding status, or null if unsupported. Keep polling while it is
+ * enabled.
+ */
 async function readCode(mine) {
   const code = await get(`${pathOf(mine.name)}/code`).catch(() => mine.bucket?.code ?? null);
   clearTimeout(mine.timer);
@@ -51,7 +54,6 @@ async function readCode(mine) {
   return code;
 }
 
-/** Return the page for the bucket that the address names. */
 export function show([name = ""]) {
   if (name !== known.name) {
     known = {name, bucket: null, error: ""};
@@ -85,9 +87,9 @@ function versions({versioning, old_versions: old, other_rules: others}) {
   const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
     : `Old versions stay${others.length ? ", unless a rule that was set through S3 removes them" : " for ever"}.`;
   const [state, text] = {
-    off: ["Off", "What is replaced or deleted is gone for good."],
+    off: ["Off", "Overwritten and deleted files cannot be restored."],
     on: ["On", `What is replaced or deleted can be restored. ${stay}`],
-    paused: ["Paused", `Changes make no new old versions. ${stay}`],
+    paused: ["Paused", `Changes create no new old versions. ${stay}`],
   }[versioning];
   return setting({name: "Old versions", term: "Versioning", state, isOn: versioning === "on",
     button: versioning === "on" ? "Change…" : "Switch on…", open: change.versioning}, explained(text));
@@ -105,20 +107,20 @@ function expiry(bucket) {
 function quota({max_bytes: most, bytes}) {
   const used = bytes == null ? "" : `The files take ${size(bytes)} now.`;
   return setting({name: "Size limit", term: "Quota", state: most === null ? "No limit" : `At most ${size(most)}`, isOn: most !== null, open: change.quota}, html`
-    ${explained(`${used} ${most !== null && bytes >= most ? "The bucket is full, and refuses more." : ""}`)}
+    ${explained(`${used} ${most !== null && bytes >= most ? "The bucket is full, and rejects new files." : ""}`)}
     ${most && bytes != null ? html`<meter max=${most} high=${most * 0.9} value=${bytes} aria-label="Share of the limit that is used"></meter>` : nothing}`);
 }
 
 function openness({public: open, public_by_policy: byPolicy, public_blocked: isBlocked}) {
   const head = {name: "Public access", term: "Without a key"};
   if (session.client === "everybody") {
-    return setting({...head, state: "Everybody may read and write", isOn: true}, explained("This cluster asks nobody for a key. That holds for all its buckets."));
+    return setting({...head, state: "Everybody may read and write", isOn: true}, explained("Access control is off for all buckets of this cluster."));
   }
   const state = isBlocked && open ? "Blocked" : open ? change.OPEN[open][0] : byPolicy ? "As set through S3" : change.OPEN[""][0];
   return setting({...head, state, isOn: open && !isBlocked, open: change.openness}, html`
     ${isBlocked && open ? explained("A public access block that was set through S3 overrides this setting.")
       : byPolicy && !open ? nothing : explained(change.OPEN[open ?? ""][1])}
-    ${byPolicy ? html`<p class="warn">A policy or an ACL that was set through S3 gives something to everybody.</p>` : nothing}`);
+    ${byPolicy ? html`<p class="warn">A policy or an ACL that was set through S3 grants public access.</p>` : nothing}`);
 }
 
 /** Return the address of a bucket's site, or null if no host name can have the bucket's name. */
@@ -126,7 +128,7 @@ function siteAddress(name) {
   if (!/^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(name)) return null;
   const address = new URL(s3Address());
   const host = address.hostname === "127.0.0.1" ? "localhost" : address.hostname;
-  // Nothing can stand before an IP address.
+  // An IP address cannot have subdomains.
   return /^[\d.]+$|^\[/.test(host) ? "" : `${address.protocol}//${name}.${host}:${address.port}/`;
 }
 
@@ -145,7 +147,7 @@ function website({name, website: site, public: open, public_by_policy: byPolicy,
   const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which an S3 client has set.` : "";
   return setting({...head, state: "On"}, html`${whereIsSite(name)}
     ${explained(site.moved ? html`All visitors are sent to <bdi>${readable(site.moved.host)}</bdi>.`
-      : html`Each folder shows its “<bdi>${readable(site.index)}</bdi>”.${site.error ? html` What is missing shows “<bdi>${readable(site.error)}</bdi>”.` : nothing}${rules}`)}
+      : html`Each folder shows its “<bdi>${readable(site.index)}</bdi>”.${site.error ? html` The error document is “<bdi>${readable(site.error)}</bdi>”.` : nothing}${rules}`)}
     ${isReadable ? nothing : html`<p class="warn">Visitors see only public files. Change the public access to open the bucket.</p>`}`);
 }
 
@@ -156,28 +158,28 @@ function sites(bucket) {
     isOn: cors.length, button: "Allow a site…", open: change.addSite}, html`
     <ul>${cors.map(each => rule(html`<bdi>${origins(each)}</bdi> may send ${names(each.methods)}`, origins(each),
       () => change.removeRule(bucket, "cors", each, read)))}</ul>
-    ${explained("This is about scripts in a browser that use the S3 address. Links and pictures need no rule.")}`);
+    ${explained("This applies to browser scripts that use the S3 endpoint. Links and pictures need no rule.")}`);
 }
 
 const encryption = ({encryption: isOn}) => setting(
-  {name: "Encryption", term: "On the disks", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
-  explained(isOn ? "New files are encrypted with the cluster's key. Files from before stay as they were written."
+  {name: "Encryption", term: "At rest", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
+  explained(isOn ? "New files are encrypted with the cluster's key. Existing files are unchanged."
     : "New files are only encrypted if the program that writes them asks for it."));
 
 const copies = ({n, conflicts}) => setting(
-  {name: "Copies", term: "In this cluster", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
-  explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));
+  {name: "Replicas", term: "Replication factor", state: n ? `${n === 1 ? "One replica" : `${n} replicas`} of each file` : "Cluster default", isOn: n, open: change.copies},
+  explained(`If two clients write a file concurrently, ${conflicts === "latest" ? "the last write wins" : "both writes are kept as siblings"}.`));
 
 function erasureCode({code}) {
   if (!code) return nothing;
   const [isOn, isInUse] = [code.code !== "off", code.in_use !== "off"];
   const bytes = name => `${code.exact ? "" : "about "}${size(code[`${name}_bytes`])}`;
-  const state = !isOn ? "Off" : code.in_use === code.code ? code.code : `${code.code}, for now ${isInUse ? code.in_use : "full copies"}`;
-  return setting({name: "Erasure code", term: "Less disk", state, isOn, button: isOn ? "Change…" : "Switch on…", open: change.code}, html`
-    <p class=${isInUse && code.needs_force ? "warn" : "dim"}>${code.says} ${isOn ? "" : "With a code, large files can take half the room."}</p>
-    ${isInUse ? explained(`Files above 1 MiB are coded ${change.ageWords(code.after_s)}.
-      Coded: ${bytes("coded")}. Waiting: ${bytes("waiting")}. Saved on the disks: ${bytes("saved")}.`) : nothing}
-    ${code.checking ? explained(isInUse ? "Fragments are being checked, rebuilt or moved." : "Any coded files get their copies back.") : nothing}
+  const state = !isOn ? "Off" : code.in_use === code.code ? code.code : `${code.code}, for now ${isInUse ? code.in_use : "full replicas"}`;
+  return setting({name: "Erasure coding", term: "Storage efficiency", state, isOn, button: isOn ? "Change…" : "Switch on…", open: change.code}, html`
+    <p class=${isInUse && code.needs_force ? "warn" : "dim"}>${code.says} ${isOn ? "" : "Erasure coding can halve the disk usage of large files."}</p>
+    ${isInUse ? explained(`Files above 1 MiB are erasure-coded ${change.ageWords(code.after_s)}.
+      Converted: ${bytes("coded")}. Waiting: ${bytes("waiting")}. Saved on the disks: ${bytes("saved")}.`) : nothing}
+    ${code.checking ? explained(isInUse ? "Fragments are being checked, rebuilt or moved." : "Erasure-coded files are being converted back to replicas.") : nothing}
     ${code.waits_for ? html`<p class="warn wrap">${code.waits_for}</p>` : nothing}`);
 }
 
@@ -189,7 +191,7 @@ function webhooks(bucket) {
   const used = [...new Set(rules.map(({webhook}) => webhook))];
   const when = ({prefix, suffix, events}) => html`<br><span class="dim">${change.filesOf(prefix)}${suffix
     ? html` ${prefix ? "and" : "that"} end with “<bdi>${readable(suffix)}</bdi>”` : nothing}: ${events.map(event => EVENT_WORDS[event] ?? event).join(", ")}</span>`;
-  return setting({name: "Webhooks", term: "Notifications", state: used.length ? "Other programs hear of its changes" : "No program hears of its changes",
+  return setting({name: "Webhooks", term: "Notifications", state: used.length ? "Events are sent to webhooks" : "No webhooks",
     isOn: used.length, button: "Add…", open: addWebhook}, html`
     <ul>${used.map(name => rule(html`${name}${rules.filter(({webhook}) => webhook === name).map(when)}`, name,
       () => removeWebhook(bucket, name, read), "the webhook"))}</ul>
@@ -200,7 +202,7 @@ function mirrors(bucket) {
   const {mirrors: all} = bucket;
   const where = ({url, remote}) => readable(url ?? remote);
   const deletes = each => (!each.enabled ? "switched off" : each.deletes ? "with deletes" : each.markers ? "with delete markers" : "without deletes");
-  return setting({name: "Mirrors", term: "Replication", state: all.length ? "It is copied to another store" : "It is copied to no other store",
+  return setting({name: "Mirrors", term: "Replication", state: all.length ? "Mirrored to another store" : "No mirrors",
     isOn: all.length, button: "Add…", open: addMirror}, html`
     <ul>${all.map(each => rule(html`<bdi>${where(each)}</bdi><br><span class="dim">${change.filesOf(each.prefix)}, ${deletes(each)}</span>`,
       where(each), () => removeMirror(bucket, each, read), "the mirror in"))}</ul>

@@ -1,4 +1,4 @@
-// Links to a file for people who have no key.
+// Shares files through presigned or public URLs.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post} from "./api.js";
 import {copyButton} from "./copy_button.js";
@@ -7,15 +7,15 @@ import {time} from "./format.js";
 import {session} from "./session.js";
 
 const TIMES = [[3600, "an hour"], [86400, "a day"], [604800, "a week"]];
-/** Seconds for which the page's own links to pictures, sounds and downloads work. */
+/** The lifetime in seconds of the presigned URLs for previews and downloads. */
 const PAGE_S = 86400;
 
-/** Return the address of a file as a link for anybody who can reach this node. */
+/** Return the unsigned URL of a file. */
 const plainLink = (bucket, key) => new URL(pathOf(bucket, key), document.baseURI).href;
 
 /**
- * Return an address at which the browser itself can load a file. It sends no credential for pictures,
- * sounds and downloads, so a key has to sign a link to them.
+ * Return a URL for media elements and downloads. They send no credential, so it is presigned if
+ * necessary.
  */
 export async function linkFor(bucket, key, path, version) {
   if (session.client !== "key") return path;
@@ -38,11 +38,11 @@ export function shareFile(bucket, key, name, isPublic) {
   const dialog = openDialog({
     title: html`Share <bdi>${name}</bdi>`,
     content: () => html`
-      ${isOpen ? nothing : html`<label>The link works for <select autofocus @change=${event => make(Number(event.target.value))}>
+      ${isOpen ? nothing : html`<label>The presigned URL is valid for <select autofocus @change=${event => make(Number(event.target.value))}>
         ${TIMES.map(([seconds, text]) => html`<option value=${seconds}>${text}</option>`)}</select></label>`}
       ${link.error ? html`<p class="notice bad" role="alert">${link.error}</p>` : nothing}
       <p class="command"><code>${link.url || "…"}</code> ${link.url ? copyButton(link.url, "Copy link") : nothing}</p>
-      <p class="dim">${link.until ? `Whoever has the link can read the file until ${time(link.until)}. It ends earlier if your key is revoked.`
+      <p class="dim">${link.until ? `Whoever has the link can read the file until ${time(link.until)}. It expires earlier if your key is revoked.`
         : isOpen ? "Whoever reaches this node can read the file, for as long as it exists." : nothing}</p>`,
   });
   if (!isOpen) make(TIMES[0][0]);

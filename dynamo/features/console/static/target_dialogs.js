@@ -1,6 +1,5 @@
-// The dialogs that add and end the webhooks and mirrors of a bucket.
-//
-// Each takes the bucket with its settings, and a function that reads them again.
+// The dialogs that add and remove a bucket's webhooks and mirrors. Each takes the bucket and a
+// function that reloads it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
 import {openDialog} from "./dialog.js";
@@ -16,7 +15,7 @@ const field = (label, name, {hint = "", type = "text", isFirst = false} = {}) =>
     autocomplete=${type === "password" ? "new-password" : "off"}></label>`;
 const authority = () => html`<label>Certificate authority, if the nodes do not trust it anyway
   <textarea name="ca" rows="3" spellcheck="false" placeholder="-----BEGIN CERTIFICATE-----"></textarea></label>`;
-/** Return the fields that are filled in. A node keeps what it knows of the others. */
+/** Drop empty fields, so that the node keeps their stored values. */
 const filled = fields => Object.fromEntries(Object.entries(fields).filter(([, value]) => value));
 
 export function addWebhook({name: bucket, webhooks: {rules, allowed}}, changed) {
@@ -26,7 +25,7 @@ export function addWebhook({name: bucket, webhooks: {rules, allowed}}, changed) 
     title: "Add a webhook",
     button: choices.length ? "Add the webhook" : "",
     content: ({fields}) => {
-      if (!choices.length) return html`<p>Only the admin names the address of a webhook. Add the admin token to your log-in, or ask for <code>dynamo webhook allow</code>.</p>`;
+      if (!choices.length) return html`<p>Only an administrator can set the URL of a webhook. Add the admin token to your log-in, or ask for <code>dynamo webhook allow</code>.</p>`;
       const isNew = !(fields.webhook ?? choices[0][0]);
       return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus>${options(choices)}</select></label>` : nothing}
         ${isNew ? field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true}) : nothing}
@@ -36,7 +35,7 @@ export function addWebhook({name: bucket, webhooks: {rules, allowed}}, changed) 
         ${isNew ? html`<details><summary>Token, signature and certificate</summary>
           ${field("Token, which is sent with each request", "token", {type: "password"})}
           ${field("Secret, which signs each request", "secret", {type: "password"})}${authority()}</details>` : nothing}
-        <p class="dim">It hears of the changes from now on, and not of the files that are there.</p>`;
+        <p class="dim">The webhook receives future changes only, not existing files.</p>`;
     },
     act: async ({webhook, url, only, prefix, suffix, ...more}) => {
       const name = webhook || (await post("v1/webhooks", {url: url.trim(), only_for: bucket, ...filled(more)})).name;
@@ -50,7 +49,7 @@ export function removeWebhook({name: bucket}, name, changed) {
     title: html`Remove the webhook ${name}?`,
     button: "Remove",
     isDangerous: true,
-    content: () => html`<p>It hears no more of this bucket. If events still wait for it, it never gets them.</p>`,
+    content: () => html`<p>The webhook receives no more events from this bucket. Pending events are dropped.</p>`,
     act: () => send("DELETE", `${pathOf(bucket)}/webhooks/${encodeURIComponent(name)}`).finally(changed),
   });
 }
@@ -64,11 +63,11 @@ export function addMirror({name: bucket}, changed) {
       ${isAdmin ? html`${field("S3 address of the other store", "url", {hint: "https://backup.example.com:9001", type: "url", isFirst: true})}
           ${field("Its access key", "key_id")}${field("Its secret", "secret", {type: "password"})}`
         : html`${field("Name of a remote", "remote", {isFirst: true})}
-          <p class="dim">The admin names remotes with <code>dynamo remote add</code>. With the admin token you can give an address here.</p>`}
-      ${field("Bucket there", "there", {hint: readable(bucket)})}
+          <p class="dim">The administrator defines remotes with <code>dynamo remote add</code>. With the admin token you can give an address here.</p>`}
+      ${field("Target bucket", "there", {hint: readable(bucket)})}
       ${field("Only names that begin with", "prefix", {hint: "any"})}
       <label>If files are deleted here <select name="deletes">${options(DELETES)}</select></label>
-      ${isAdmin ? html`<details><summary>Region and certificate</summary>${field("Region, if the store does not tell it", "region")}${authority()}</details>` : nothing}
+      ${isAdmin ? html`<details><summary>Region and certificate</summary>${field("Region, if the store does not report it", "region")}${authority()}</details>` : nothing}
       <p class="dim" role="status">${isBusy ? "Trying the other store…" : "All files are copied, and from now on each change."}</p>`,
     act: async ({remote, url, there, prefix, deletes, ...more}) => {
       const target = there.trim() || bucket;
@@ -79,17 +78,17 @@ export function addMirror({name: bucket}, changed) {
   });
 }
 
-/** Say what the copies of a new mirror will lack. */
+/** Show the limitations of a new mirror's target. */
 function tellLimits({limits, loses_versions: losesVersions}) {
   const texts = limits.length ? limits : losesVersions ? ["That bucket keeps no versions, so it gets only the current ones."] : [];
-  // The dialog that has asked closes first, and gives the focus back.
+  // Let the previous dialog close and return the focus first.
   if (texts.length) setTimeout(() => openDialog({title: "The mirror is added", content: () => texts.map(text => html`<p>${text}</p>`)}));
 }
 
 export function removeMirror({name: bucket}, {id, url, remote}, changed) {
   openDialog({
-    title: "End the mirror?",
-    button: "End it",
+    title: "Remove the mirror?",
+    button: "Remove mirror",
     isDangerous: true,
     content: () => html`<p>Changes are no longer copied to <bdi class="wrap">${readable(url ?? remote)}</bdi>. The copies there stay as they are.</p>`,
     act: () => send("DELETE", `${pathOf(bucket)}/mirrors/${encodeURIComponent(id)}`).finally(changed),

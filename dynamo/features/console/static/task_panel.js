@@ -1,5 +1,5 @@
-// The panel that shows uploads and deletes under way, on every page of the console. It is drawn by
-// itself, because its numbers change many times a second.
+// The panel with uploads and deletes in progress, shown on every page. It renders separately,
+// because its numbers change many times a second.
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {count, duration, files, size} from "./format.js";
 import {oneLine, readable} from "./file_names.js";
@@ -23,7 +23,7 @@ export function showQueue(queue, doing, did) {
   kinds.push({queue, doing, did});
 }
 
-/** Draw the panel soon. Many calls cost one drawing. */
+/** Schedule a render of the panel. Repeated calls are coalesced. */
 export function drawTasks() {
   drawing ||= setTimeout(draw, DRAW_MS);
 }
@@ -105,13 +105,13 @@ function underWay(queue) {
 }
 
 function pause(queue) {
-  if (session.client === "nobody") return html`<p class="notice">Everything waits until you have logged in.</p>`;
+  if (session.client === "nobody") return html`<p class="notice">Paused until you log in.</p>`;
   return html`<p class="notice">${queue.paused}
-    ${queue.stopped ? "" : "Everything waits, and goes on by itself."}
+    ${queue.stopped ? "" : "The queue is paused and will resume automatically."}
     <button @click=${() => queue.resume()}>Try now</button></p>`;
 }
 
-/** Ask about files that exist already, or about which the visitor's key may not know that. */
+/** Ask whether to replace files that exist, or whose existence the user's key cannot check. */
 function question(queue) {
   const {aside} = queue;
   const isKnown = aside.every(task => task.exists);

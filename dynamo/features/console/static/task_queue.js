@@ -1,16 +1,16 @@
-// Many jobs of the same kind, such as the upload of each file of a folder. A few run at once. If
-// the node asks for a pause or does not answer, all of them wait, and then go on by themselves.
+// A task queue with limited concurrency, used for uploads and deletes. It pauses and resumes
+// automatically when the node is overloaded or unresponsive.
 import {LOGGED_OUT} from "./api.js";
 
 const AT_ONCE = 3;
 const TRIES_MAX = 6;
 const PAUSE_S_MAX = 15;
-/** Seconds without an answer after which the queue waits for a person. */
+/** Seconds without a response after which the queue must be resumed manually. */
 const PATIENCE_S = 900;
 const SPEED_OVER_MS = 8000;
 
 const TEMPORARY = new Set([0, 408, 429, 502, 503, 504]);
-/** Errors that all other tasks would meet as well. */
+/** Errors that would also fail every other task. */
 const FOR_ALL = new Set(["no_such_bucket", "storage_full", ...LOGGED_OUT]);
 
 /**
@@ -28,9 +28,9 @@ export class TaskQueue {
   /** Bytes of all tasks, and of those that have ended. */
   size = 0;
   ended = 0;
-  /** Why everything waits, or "". */
+  /** Why the queue is paused, or "". */
   paused = "";
-  /** True if the queue goes on only when a person says so. */
+  /** True if the queue must be resumed manually. */
   stopped = false;
   #samples = [];
   #pauses = 0;
@@ -49,7 +49,7 @@ export class TaskQueue {
     return this.waiting.length + this.running.size > 0;
   }
 
-  /** True if nothing is under way, and nothing waits for a person. */
+  /** True if no task is running, queued, failed or awaiting a decision. */
   get isQuiet() {
     return !this.isBusy && !this.failed.length && !this.aside.length;
   }
@@ -115,7 +115,7 @@ export class TaskQueue {
       this.waiting.unshift(task);
       this.paused = error.message;
       this.stopped = true;
-      this.#pauses += 1; // A shorter pause that was under way must not end this one.
+      this.#pauses += 1; // An earlier timed pause must not resume the queue.
     } else if (TEMPORARY.has(error.status) && task.tries < TRIES_MAX) {
       this.waiting.unshift(task);
       this.#pause(error, 2 ** (task.tries - 1));
@@ -125,7 +125,7 @@ export class TaskQueue {
     }
   }
 
-  /** Let everything wait until the node answers again, or for as long as it asked. */
+  /** Pause the queue for the Retry-After time, or until the node responds again. */
   async #pause(error, seconds) {
     if (this.paused) return;
     this.paused = error.message;
@@ -141,7 +141,6 @@ export class TaskQueue {
     this.#changed();
   }
 
-  /** Go on after a pause. */
   resume() {
     this.#pauses += 1;
     this.paused = "";
@@ -164,7 +163,7 @@ export class TaskQueue {
     this.#changed();
   }
 
-  /** Stop what runs, and forget what waits. What was done stays done. */
+  /** Abort running tasks and drop queued ones. Completed tasks are not undone. */
   cancel() {
     for (const task of this.waiting.splice(0)) this.#setAside(task, []);
     for (const task of this.running) task.cancel();

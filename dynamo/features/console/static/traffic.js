@@ -1,4 +1,4 @@
-// Three numbers about the requests of clients, each with its last minutes as a line.
+// Request rate, p99 latency and failures, each with a sparkline.
 import {html, svg} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {count, wait} from "./format.js";
@@ -6,13 +6,12 @@ import {count, wait} from "./format.js";
 const WIDTH = 240;
 const HEIGHT = 30;
 
-/** Return the numbers of the whole cluster. */
 export function traffic() {
   const now = cluster.traffic ?? {};
   const rate = now.requests_per_second;
   return html`<section class="card traffic" aria-label="Requests">
-    ${tile("Requests a second", count(rate == null ? null : Math.round(rate)), "requests_per_second")}
-    ${tile("Slowest 1 % take", wait(now.p99), "p99")}
+    ${tile("Requests/s", count(rate == null ? null : Math.round(rate)), "requests_per_second")}
+    ${tile("p99 latency", wait(now.p99), "p99")}
     ${tile("Failed, last hour", count(now.failed_last_hour), "failed_last_hour", now.failed_last_hour ? "bad" : "good")}
   </section>`;
 }

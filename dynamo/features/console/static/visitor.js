@@ -1,14 +1,14 @@
-// The visitor's name in the header, and the buckets that are open to visitors without a key.
+// The user menu in the header, and the check for public buckets.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
 import {redraw} from "./drawing.js";
 import {menu} from "./menu.js";
 import {logOut, session} from "./session.js";
 
-/** Whether everybody may list a bucket, by its name. Null while the node is asked. */
+/** Whether each bucket can be listed anonymously. Null while the request is in flight. */
 const open = new Map();
 
-/** Return true if a visitor without a key may list the files of a bucket. */
+/** Return true if a user without a key may list the files of a bucket. */
 export function isPublic(bucket) {
   if (bucket && !open.has(bucket)) {
     open.set(bucket, null);
@@ -20,13 +20,13 @@ export function isPublic(bucket) {
   return open.get(bucket) ?? false;
 }
 
-/** Return a menu with the name of the visitor's key, or a link to log in. */
+/** Return a menu with the name of the user's key, or a link to log in. */
 export function visitor() {
   const {client, key} = session;
   if (client === "everybody") return nothing;
   if (client === "nobody") return location.hash.length > 2 ? html`<a class="button" href="#/">Log in</a>` : nothing;
   const name = [session.hasToken && "admin", key && (key.name || key.id)].filter(Boolean).join(" with key ");
-  // Most visitors never add a credential, so its dialog is loaded when somebody does.
+  // Most users never add a credential, so its dialog is loaded when somebody does.
   const add = kind => import("./login_fields.js").then(({askFor}) => askFor(kind));
   return menu(html`<b class="cut">${name}</b>`, html`
     <p>${session.hasToken ? `You see the cluster and its keys${key ? "." : ", but no files."}` : nothing}

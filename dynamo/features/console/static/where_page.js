@@ -1,4 +1,4 @@
-// Where the copies of one file are, asked from each of them.
+// The page that shows the live state of one file's replicas.
 import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {holders, isDeleted, ringOf} from "./file_copies.js";
@@ -6,23 +6,20 @@ import {locate} from "./file_fragments.js";
 import {readable} from "./file_names.js";
 import {day, size} from "./format.js";
 
-export const title = "Where is it";
+export const title = "File location";
 const ASK_MS = 2000;
 let timer = 0;
 let found = {id: null};
 
-/** Begin to ask. */
 export function enter() {
   timer = setInterval(ask, ASK_MS);
 }
 
-/** Stop asking. */
 export function leave() {
   clearInterval(timer);
   found = {id: null};
 }
 
-/** Return the page for a bucket and a key. */
 export function show([bucket, ...parts]) {
   const key = parts.join("/");
   const id = JSON.stringify([bucket, key]);
@@ -32,7 +29,7 @@ export function show([bucket, ...parts]) {
   }
   return html`<div class="title"><h1><bdi>${readable(key)}</bdi> <small class="dim">in <bdi>${readable(bucket)}</bdi></small></h1></div>
     ${found.error ? html`<p class="card">${found.error}</p>` : found.told ? copies(found.told, bucket, parts)
-      : html`<p class="card empty late dim" role="status">Asking the nodes…</p>`}`;
+      : html`<p class="card empty late dim" role="status">Loading…</p>`}`;
 }
 
 async function ask() {
@@ -50,7 +47,7 @@ function copies(told, bucket, parts) {
     ${ringOf(told)}
     <div>
       <p>${version ? `${size(version.size)}, changed ${day(version.modified)}`
-        : isDeleted(told) ? "This file was deleted. If its bucket keeps old versions, its folder offers to restore it." : "No node that answers has this file."}</p>
+        : isDeleted(told) ? "This file was deleted. If its bucket keeps old versions, its folder offers to restore it." : "No reachable node has this file."}</p>
       ${holders(told)}
       <p><a href=${`#/files/${folder}/`}>Open its folder</a></p>
     </div>

@@ -29,17 +29,17 @@ CERTIFICATE_S = 14 * 86400.0
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
-    "Give the node that differs the cluster.name, cluster.partitions, cluster.secret and "
-    "replication.n of the nodes that have the files, and a release that fits theirs."
+    "On the mismatched node, set cluster.name, cluster.partitions, cluster.secret and "
+    "replication.n to the values of the nodes that hold the data, and run a compatible release."
 )
 _GIVE_SECRET = Remedy(
     'Give all nodes the same long random cluster.secret, in the three steps under "Changing '
-    'secrets" in docs/guides/security.md. In one step, the nodes could not talk to each other '
-    "meanwhile, or decrypt their keys and files."
+    'secrets" in docs/guides/security.md. A change in a single step would leave the nodes '
+    "unable to communicate or to decrypt their keys and files."
 )
 _CHECK_SEEDS = Remedy(
-    "If this lasts, check that cluster.seeds names members that are running, and that firewalls "
-    "pass TCP and UDP between the cluster ports."
+    "If this persists, check that cluster.seeds lists members that are running, and that "
+    "firewalls allow TCP and UDP between the cluster ports."
 )
 
 
@@ -69,10 +69,12 @@ def serving_problems(seen: Snapshot) -> Iterator[Problem]:
     if not seen.joined:
         yield _not_joined(seen)
     elif seen.role != "active":
-        does = "copies the data it will own" if seen.role == "joining" else "hands over its data"
+        does = (
+            "is fetching its partitions" if seen.role == "joining" else ("is handing off its data")
+        )
         says = f"{seen.name} is {seen.role}. It {does}, and serves clients meanwhile."
         if seen.role == "joining" and seen.unreached_by:
-            says = f"{seen.name} waits to join until the other members can reach its cluster port."
+            says = f"{seen.name} cannot join until the other members can reach its cluster port."
         yield Problem(seen.role, "note", seen.name, says, "No file is affected.", stops=True)
     else:
         yield from _quorum_problems(seen)
@@ -81,7 +83,9 @@ def serving_problems(seen: Snapshot) -> Iterator[Problem]:
 def _not_joined(seen: Snapshot) -> Problem:
     remedy = (_FIX_CONFIGURATION if seen.mismatch else _CHECK_SEEDS,)
     if not seen.mismatch and (seen.unreached_by or any(o.tcp_blocked for o in seen.neighbours)):
-        remedy = (Remedy("Let the firewalls pass TCP between the cluster ports of all nodes."),)
+        remedy = (
+            Remedy("Configure the firewalls to allow TCP between the cluster ports of all nodes."),
+        )
     elif not seen.mismatch and seen.slow:
         remedy = (speed_up(seen),)
     code, severity = ("configuration_differs", "bad") if seen.mismatch else ("not_joined", "warn")
@@ -90,7 +94,7 @@ def _not_joined(seen: Snapshot) -> Problem:
         severity,  # type: ignore[arg-type]
         seen.name,
         seen.why_not_joined,
-        f"{seen.name} serves no clients yet. The other nodes are not affected.",
+        f"{seen.name} is not serving clients yet. The other nodes are not affected.",
         () if seen.disk.full or seen.disk.faults else remedy,
         stops=True,
     )
@@ -100,7 +104,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
     gone, partitions = spoken_names(seen.silent), seen.partitions
     remedies = _bring_back(seen)
     if seen.alive < seen.needed:
-        up = f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Away: {gone}."
+        up = f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Down: {gone}."
         if any(other.tcp_blocked for other in seen.neighbours):
             up = f"{seen.alive} can be reached from {seen.name}. TCP connections fail to {gone}."
         yield Problem(
@@ -108,7 +112,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             "bad",
             seen.name,
             f"A read or write needs {seen.needed} nodes, and only {up}",
-            "Reads and writes fail unless they ask for fewer copies, as with ?r=1 or ?w=1.",
+            "Reads and writes fail unless they request a smaller quorum, as with ?r=1 or ?w=1.",
             remedies,
             stops=True,
         )
@@ -118,7 +122,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             "bad",
             seen.name,
             f"{_share(partitions.unreadable, partitions)} cannot be read now.",
-            "Too few of their copies are within reach. They are not lost while the disks of the "
+            "Too few of their replicas are reachable. They are not lost while the disks of the "
             "missing nodes exist.",
             remedies,
         )
@@ -128,9 +132,9 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             "copies_missing",
             "warn",
             seen.name,
-            f"{_share(partitions.short, partitions)} have fewer than {seen.copies} copies within "
-            "reach.",
-            "They can be read and written. Another failure may change that.",
+            f"{_share(partitions.short, partitions)} have fewer than {seen.copies} reachable "
+            "replicas.",
+            "They can still be read and written, but another failure may make them unavailable.",
             remedies,
         )
 
@@ -141,7 +145,7 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
     down = [name for name in seen.silent if name not in blocked and name not in seen.slow]
     start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
     ports = spoken_names(blocked.values())
-    opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
+    opening = Remedy(f"Configure the firewalls to allow TCP from {seen.name} to {ports}.")
     lacking = by_host(name for name in seen.silent_processes if name not in seen.disks)
     disks = by_host(name for name in seen.silent_processes if name in seen.disks)
     mount = Remedy(f"Mount or repair the missing disks of {spoken_names(disks)}.")
@@ -168,7 +172,7 @@ def _share(count: int, partitions: Partitions) -> str:
 def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
     if other.mismatch:
         says = f"{other.name} {other.mismatch}."
-        means = "The two nodes do not work together."
+        means = "The two nodes are incompatible."
         yield Problem("neighbour_differs", "warn", other.name, says, means, (_FIX_CONFIGURATION,))
     if other.away_s >= AWAY_S or (other.away_s and other.name not in seen.slow):
         yield _away(seen, other)
@@ -177,31 +181,30 @@ def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
             "disk_refills",
             "note",
             other.name,
-            f"{other.name} restores its lost data. "
+            f"{other.name} is recovering its lost data. "
             f"{spoken_count(other.refilling, 'partition is', 'partitions are')} left.",
-            "Nothing is refused. Until it is done, its files have one copy less.",
+            "Requests are served normally. Until recovery finishes, its files have one replica "
+            "fewer.",
         )
 
 
 def _away(seen: Snapshot, other: Neighbour) -> Problem:
-    state = "was stopped" if other.liveness == "left" else "is away"
+    state = "was stopped" if other.liveness == "left" else "is down"
     long = ", for over an hour" if other.away_s >= GONE_FOR_GOOD_S else ""
     serves = seen.joined and seen.alive >= seen.needed and not seen.partitions.unreadable
-    harmless = (
-        " Nothing is refused, nothing is lost." if serves and not seen.has_unavailable_data else ""
-    )
+    harmless = " All data is still available." if serves and not seen.has_unavailable_data else ""
     if serves and _may_lack_files(seen) and seen.copies_least < seen.copies:
-        harmless = " Some files of buckets with fewer copies may be out of reach."
-    kept = "Other nodes keep what is written for it."
+        harmless = " Some files in buckets with a lower replication factor may be unavailable."
+    kept = "Other nodes store its writes as hints."
     if other.kept:
         verb = "is" if other.kept == 1 else "are"
-        writes = spoken_count(other.kept, "write")
-        kept = f"{writes} {verb} kept for it on {spoken_names(other.keepers)}."
+        hints = spoken_count(other.kept, "hint")
+        kept = f"{hints} {verb} stored for it on {spoken_names(other.keepers)}."
     start = f"Start {other.name} again."
     if other.takes_connections and other.liveness == "dead":
         start = (
-            f"{other.name} still took connections after it fell silent. See whether its machine is "
-            "overloaded or its process is frozen. If not, start it again."
+            f"{other.name} still accepted connections after it became unresponsive. Check whether "
+            "its machine is overloaded or its process is paused. If not, restart it."
         )
     # The remedy that is more likely to be right comes first.
     remedies = (_if_gone(seen, other.name), Remedy(start))
@@ -219,14 +222,16 @@ def _may_lack_files(seen: Snapshot) -> bool:
 def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
     """Return the sentence and the remedies for a member that is being removed."""
     if not seen.change_needs:
-        wait = Remedy("Wait until its copies are made anew.", f"dynamo wait --node {seen.node}")
-        return f"{name} is away, and is being removed.", (wait,)
+        wait = Remedy("Wait until its data is re-replicated.", f"dynamo wait --node {seen.node}")
+        return f"{name} is down, and is being removed.", (wait,)
     needed = spoken_names(seen.change_needs)
     away = [o.name for o in seen.neighbours if o.away_s and o.name in seen.change_needs]
     if not away:
-        return f"The removal of {name} waits for {needed}.", tuple(map(Remedy, seen.change_waits))
+        return f"The removal of {name} is waiting for {needed}.", tuple(
+            map(Remedy, seen.change_waits)
+        )
     verb = "is" if len(away) == 1 else "are"
-    says = f"The removal of {name} waits, because {spoken_names(away)} {verb} away too."
+    says = f"The removal of {name} is blocked, because {spoken_names(away)} {verb} down too."
     return says, (Remedy(f"Start {spoken_names(away)} again."), *(_if_gone(seen, n) for n in away))
 
 
@@ -236,15 +241,15 @@ def _if_gone(seen: Snapshot, name: str) -> Remedy:
     staying = seen.members - 1 - sum(other.is_removed for other in away)
     can_agree = seen.members - len(away) >= majority(seen.members)
     if can_agree and staying >= max(seen.copies, seen.copies_most):
-        advice, verb = "remove it. Its copies are then made anew.", "remove"
+        advice, verb = "remove it. Its data is then re-replicated.", "remove"
     else:  # No other node could take its copies, or too few are left to change the ring.
-        advice, verb = "let an empty node take its place. This says how.", "replace"
+        advice, verb = "replace it with an empty node. This command prints the steps.", "replace"
     risk = ""
     # Two members may be the only ones that have acknowledged a write.
     if len(away) > 1 or _may_lack_files(seen):
-        risk = "Some files may have no copy on the nodes that are up, and would be lost. "
+        risk = "Some files may have no replica on the nodes that are up, and would be lost. "
     command = f"dynamo ring {verb} {quote(name)} --node {seen.node}"
-    return Remedy(f"{risk}If {name} is gone for good with its disk, {advice}", command)
+    return Remedy(f"{risk}If {name} and its disk are permanently lost, {advice}", command)
 
 
 def _clock_problems(seen: Snapshot) -> Iterator[Problem]:
@@ -272,8 +277,8 @@ def _clock_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _clock(about: str, says: str) -> Problem:
-    means = 'Times of files are wrong. In buckets with "conflicts": "latest" an old write may win.'
-    remedy = Remedy("Let the machine set its clock by NTP.", "timedatectl set-ntp true")
+    means = 'File timestamps are wrong. In buckets with "conflicts": "latest" an old write may win.'
+    remedy = Remedy("Enable NTP on the machine.", "timedatectl set-ntp true")
     return Problem("clock_off", "warn", about, says, means, (remedy,))
 
 
@@ -285,11 +290,11 @@ def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
             "note",
             task,
             f"The background task {task} is paused on {seen.name}.",
-            "Its work is not done until it is resumed or the node restarts.",
+            "The task does not run until it is resumed or the node restarts.",
             (Remedy("Resume it.", resume),),
         )
     if seen.change_waits:
-        says = f"The change of the ring waits. {' '.join(seen.change_waits)}"
+        says = f"The ring change is blocked. {' '.join(seen.change_waits)}"
         yield Problem("change_waits", "note", seen.name, says, "Files are served as before.")
     if seen.late_scrub_age_s:
         yield Problem(
@@ -312,7 +317,7 @@ def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
     if seen.tombstones_wait:
         files = spoken_count(seen.tombstones, "deleted file")
         take = "takes" if seen.tombstones == 1 else "take"
-        says = f"{files} still {take} some room: {seen.tombstones_wait}."
+        says = f"{files} still {take} disk space: {seen.tombstones_wait}."
         means = "This has no other effect."
         yield Problem("tombstones_wait", "note", seen.name, says, means)
 
@@ -324,12 +329,14 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             "gossip_flooded",
             "warn",
             seen.name,
-            f"More UDP packets arrive at {seen.flooded_at} than {seen.name} can read. So it misses "
-            "some of the other nodes' packets.",
-            "Files are served as usual. But the nodes notice later that one of them is away.",
+            f"More UDP packets arrive at {seen.flooded_at} than {seen.name} can read, so some "
+            "gossip packets are dropped.",
+            "Files are served normally, but failure detection is slower.",
             (
-                Remedy("See who sends them.", f"tcpdump -n -c 20 udp port {port}"),
-                Remedy("Let the firewall pass UDP to this port from the other nodes alone."),
+                Remedy("Find the sender.", f"tcpdump -n -c 20 udp port {port}"),
+                Remedy(
+                    "Configure the firewall to allow UDP to this port only from the other nodes."
+                ),
             ),
         )
     if seen.open_at:
@@ -338,7 +345,7 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             seen.name,
             f"Anybody who reaches {seen.open_at} can act as a member of this cluster.",
-            "A stranger can read, change and delete all files.",
+            "An unauthenticated peer can read, change and delete all files.",
             (_GIVE_SECRET,),
         )
     if seen.open_to_clients:
@@ -347,12 +354,12 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             seen.name,
             f"Anybody who reaches {seen.api} can use the store, because `access` is not set.",
-            "A stranger can read, change and delete all files.",
+            "An unauthenticated client can read, change and delete all files.",
             (
                 Remedy(
                     "Give each client a key, and then set `access: keys`.", "dynamo key make NAME"
                 ),
-                Remedy("Or set `access: open` if strangers cannot reach this address."),
+                Remedy("Or set `access: open` if only trusted clients can reach this address."),
             ),
         )
     yield from _certificate_problems(seen)
@@ -363,7 +370,7 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             seen.name,
             f"The log of {seen.name} cannot be written: {seen.log_fault}.",
             "No file is affected, but events are missing from the log.",
-            (Remedy("Make room on the disk of the log, or repair its folder."),),
+            (Remedy("Free up space on the log's disk, or repair the log directory."),),
         )
 
 
@@ -372,9 +379,9 @@ def _certificate_problems(seen: Snapshot) -> Iterator[Problem]:
         if seconds >= CERTIFICATE_S:
             continue
         days = int(seconds // 86400)
-        when = f"ends in {spoken_count(days, 'day')}" if days else "ends within a day"
+        when = f"expires in {spoken_count(days, 'day')}" if days else "expires within a day"
         if seconds < 0:
-            when = "has ended"
+            when = "has expired"
         is_for_clients = use == "clients"
         section = "tls" if is_for_clients else "cluster.tls"
         yield Problem(
@@ -382,6 +389,6 @@ def _certificate_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             seen.name,
             f"The certificate of {seen.name} for {use} {when}.",
-            f"Then {use} refuse to talk to this node.",
+            f"Once it has expired, {use} cannot connect to this node.",
             (Remedy(f"Put a new certificate into the files {section}.cert and {section}.key."),),
         )

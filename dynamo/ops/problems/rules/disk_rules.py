@@ -36,30 +36,31 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
     means = f"{me} cannot store anything{' on it' * disk.is_listed}."
     if seen.neighbours:
-        means += " Other nodes keep its writes meanwhile."
+        means += " Other nodes store its writes as hints."
     repair = Remedy(
-        "Put the folder back if it was moved, or mount or repair the disk. Restart the node if "
-        "this problem stays."
+        "Move the directory back if it was moved, or mount or repair the disk. Restart the node "
+        "if the problem persists."
     )
     move = Remedy(
         f"If the disk is broken, stop {me}, copy what can be read of its data directory to a new "
-        "disk, and start it there. It repairs what is damaged. Keep the old disk until then."
+        "disk, and start it there. The node then repairs the damaged data. Keep the old disk "
+        "until then."
     )
-    look = Remedy("Look for disk errors in the system's log.", "dmesg | tail")
+    look = Remedy("Check the system log for disk errors.", "dmesg | tail")
     # For one of several disks, `disk_away` says how to replace it.
     remedies = (look,) if disk.is_listed else (repair, move)
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
-        says = f"{_the_disk(disk, me)} fails: {fault}"
+        says = f"{_the_disk(disk, me)} is failing: {fault}"
         yield Problem("disk_fails", severity, me, says, means, remedies, stops=True)
     if disk.silent_s:
-        says = f"{_the_disk(disk, me)} does not answer."
+        says = f"{_the_disk(disk, me)} is unresponsive."
         yield Problem("disk_hangs", severity, me, says, means, (look,), stops=True)
 
 
 def _room_problems(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
-    make_room = Remedy("Make room, or add a disk or a node.", f"df -h '{disk.where}'")
+    make_room = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
     inodes = ""
     if disk.inodes_free < LOW_SHARE * disk.inodes:
         inodes = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
@@ -69,18 +70,19 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
             f"df -i '{disk.where}'",
         )
     if disk.limit:
-        means = f"{disk.limit} {me} stores no new files. It still reads and deletes."
+        means = f"{disk.limit} {me} cannot store new files. It still serves reads and deletes."
         more = Remedy(
-            "Raise the limit on addresses (`ulimit -v`, `LimitAS`) if there is one, and restart. "
-            "Otherwise add a node, or use a kernel with longer addresses."
+            "Raise the virtual address space limit (`ulimit -v`, `LimitAS`) if there is one, and "
+            "restart. Otherwise add a node, or use a kernel with a larger address space."
         )
         yield Problem(
             "disk_full", "bad", me, f"The store of {me} is full.", means, (more,), stops=True
         )
     elif disk.full:
         means = (
-            f"{me} stores no new files{' on it' * disk.is_listed}. It still reads and deletes, "
-            f"because it reserves the last {spoken_size(disk.reserve)} of free space for that."
+            f"{me} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
+            f"deletes, because it reserves the last {spoken_size(disk.reserve)} of free space for "
+            "that."
         )
         says = f"{_the_disk(disk, me)} is full.{inodes}"
         yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
@@ -95,7 +97,7 @@ def _early_warning(disk: DiskState, me: str) -> str:
     if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)
         soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")
-        return f"{_the_disk(disk, me)} will be full in {soon} if it goes on like this."
+        return f"{_the_disk(disk, me)} will be full in {soon} at the current rate."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
         return f"{_the_disk(disk, me)} has only {spoken_size(disk.free)} left for new files."
@@ -109,23 +111,21 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
             "folders_missing",
             "note",
             me,
-            f"Folders disappeared from {disk.where}, and {me} made them again.",
-            "If files were in them, the node fetches copies from other nodes.",
-            (Remedy(f"Keep clean-up jobs away from {disk.where}."),),
+            f"Directories disappeared from {disk.where}, and {me} recreated them.",
+            "If they contained data, the node restores it from other replicas.",
+            (Remedy(f"Exclude {disk.where} from cleanup jobs."),),
         )
     if disk.damaged:
         says = (
-            f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {part} "
+            f"{spoken_count(disk.damaged, 'replica')} on the disk of {part} "
             f"{'is' if disk.damaged == 1 else 'are'} damaged."
         )
         again = Remedy("Replace the disk if this happens again.")
         if seen.neighbours:
-            means = "They are repaired from other nodes, where these have intact copies."
+            means = "They are repaired from intact replicas on other nodes, if there are any."
             yield Problem("copies_damaged", "warn", me, says, means, (again,))
         else:
-            means = (
-                "There is no other node with a copy, so the files with these parts cannot be read."
-            )
+            means = "No other node has a replica, so the affected files cannot be read."
             restore = Remedy("List these files, and restore them from a backup.", "dynamo scrub")
             yield Problem("copies_damaged", "bad", me, says, means, (restore, again))
 
@@ -135,11 +135,13 @@ def _set_aside(seen: Snapshot) -> Iterator[Problem]:
     if aside.stores:
         worst = max(reversed(aside.stores), key=lambda store: store.is_loss)
         remedies = [
-            Remedy("Look for disk errors in the system's log.", "dmesg | tail"),
-            Remedy(f"When no file is missing any more, move {worst.folder} away to end this note."),
+            Remedy("Check the system log for disk errors.", "dmesg | tail"),
+            Remedy(
+                f"Once no files are missing, move {worst.folder} elsewhere to clear this notice."
+            ),
         ]
         if worst.is_loss:
-            remedies.insert(0, Remedy("Store lost files again from a backup."))
+            remedies.insert(0, Remedy("Restore lost files from a backup."))
         says = f"The store of {seen.part} was damaged, and {me} has rebuilt it."
         severity: Severity = "warn" if worst.is_loss else "note"
         yield Problem("store_rebuilt", severity, me, says, worst.report, tuple(remedies))
@@ -148,10 +150,11 @@ def _set_aside(seen: Snapshot) -> Iterator[Problem]:
             "chunks_unclaimed",
             "note",
             me,
-            f"{aside.unclaimed} has contents of files that the store of {me} does not know.",
-            "They may belong to a newer or a lost store. They take room, and are never deleted.",
+            f"{aside.unclaimed} contains chunks that the store of {me} does not reference.",
+            "They may belong to a newer or a lost store. They use disk space, and are never "
+            "deleted.",
             (
-                Remedy("If a newer store exists, stop the node and put that one back."),
-                Remedy(f"When no file is missing any more, move {aside.unclaimed} away."),
+                Remedy("If a newer store exists, stop the node and restore that store."),
+                Remedy(f"Once no files are missing, move {aside.unclaimed} elsewhere."),
             ),
         )

@@ -63,7 +63,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
     if seen.unused_processes:
         means = "No file is affected, but the node is slower than it could be."
         if seen.disk.is_listed:
-            means = "No file is affected, but the cluster has less room than it could have."
+            means = "No file is affected, but the cluster has less capacity than it could have."
         yield Problem("processes_unused", "note", seen.name, seen.unused_processes, means)
     named = {other.name: other for other in seen.neighbours}
     yield from _disk_problems(seen, named)
@@ -72,19 +72,21 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
         count = sum(host_of(n) == host and _belongs(each) for n, each in named.items())
         count += host == seen.name
         verb, noun = ("is", "process") if len(names) == 1 else ("are", "processes")
-        harm = "Some files have one copy less meanwhile. Nothing is lost."
+        harm = "Some files temporarily have one replica fewer. Nothing is lost."
         if seen.partitions.unreadable:
-            harm = "Some files cannot be read meanwhile."
+            harm = "Some files are temporarily unreadable."
         ports = spoken_names(named[name].address for name in names)
-        opening = f"If the log shows no fault, let the firewalls pass TCP and UDP to {ports}."
+        opening = (
+            f"If the log shows no fault, configure the firewalls to allow TCP and UDP to {ports}."
+        )
         is_slow = host in seen.slow or seen.name in seen.slow
         yield Problem(
             "process_away",
             "warn",
             host,
-            f"{host} is up, but {len(names)} of its {count} processes {verb} away "
-            f"({noun} {spoken_names(str(index_of(name) + 1) for name in names)}).",
-            f"{harm} If a process has ended, {host} starts it again.",
+            f"{host} is up, but {len(names)} of its {count} processes {verb} down ({noun} "
+            f"{spoken_names(str(index_of(name) + 1) for name in names)}).",
+            f"{harm} If a process has exited, {host} restarts it.",
             (look_at_log([host]), speed_up(seen) if is_slow else Remedy(opening)),
         )
 
@@ -102,31 +104,32 @@ def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[P
             "disks_unequal",
             "warn",
             seen.name,
-            f"The processes of {seen.name} get equal shares, but have from {least} to {most}.",
+            f"The processes of {seen.name} get equal shares of the data, but their capacities "
+            f"range from {least} to {most}.",
             "The cluster is full when the smallest of these disks is.",
-            (Remedy("Give each its share by its size.", command),),
+            (Remedy("Weight each disk by its size.", command),),
         )
 
 
 def _disk_away(seen: Snapshot, name: str, disk: HostDisk) -> Problem:
     host, folder = host_of(name), disk.folder or name
-    harm = "The files on it have one copy less meanwhile."
+    harm = "The files on it temporarily have one replica fewer."
     if seen.partitions.unreadable or 1 in (seen.copies, seen.copies_least):
-        harm = "Files that have no other copy cannot be read meanwhile."
+        harm = "Files without another replica are temporarily unreadable."
     named = f"{quote(host)} {quote(folder)} --node {seen.node}"
-    back = Remedy(f"Mount or repair it. {host} then uses it again by itself.")
+    back = Remedy(f"Mount or repair it. {host} then uses it again automatically.")
     if not disk.folder:
         add = f"dynamo disk add {quote(host)} FOLDER --node {seen.node}"
-        back = Remedy("If it still exists, name its folder.", add)
+        back = Remedy("If the disk still exists, specify its directory.", add)
     remedies = [
         back if disk.fault else look_at_log([host]),
         Remedy("If it is broken, mount a new disk there, and run:", f"dynamo disk replace {named}"),
-        Remedy("Or go on without it.", f"dynamo disk remove {named}"),
+        Remedy("Or remove the disk.", f"dynamo disk remove {named}"),
     ]
     if disk.state == "leaves" or not disk.folder or not disk.index:
         del remedies[1]
-    says = f"The disk {folder} of {host} {disk.fault or 'is away'}."
-    means = f"{harm} The other disks of {host} go on."
+    says = f"The disk {folder} of {host} {disk.fault or 'is down'}."
+    means = f"{harm} The other disks of {host} keep working."
     return Problem("disk_away", "warn", host, says, means, tuple(remedies))
 
 
@@ -141,4 +144,4 @@ def _belongs(process: Neighbour) -> bool:
 
 def look_at_log(hosts: Iterable[str]) -> Remedy:
     """Return what to do about hosts that lack processes."""
-    return Remedy(f"If this lasts, look for the reason in the log of {spoken_names(hosts)}.")
+    return Remedy(f"If this persists, check the log of {spoken_names(hosts)}.")

@@ -45,9 +45,9 @@ def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
         "tcp_blocked",
         "warn",
         seen.name,
-        f"{seen.name} cannot open TCP connections to {where}, although gossip passes.",
-        f"Requests of clients to {seen.name} fail. The other nodes go on.",
-        (Remedy(f"Let the firewall of {seen.name} pass outgoing TCP to these ports."),),
+        f"{seen.name} cannot open TCP connections to {where}, although gossip over UDP works.",
+        f"Client requests to {seen.name} fail. The other nodes are not affected.",
+        (Remedy(f"Configure the firewall of {seen.name} to allow outgoing TCP to these ports."),),
     )
 
 
@@ -58,11 +58,11 @@ def _port_closed(name: str, address: str, callers: str) -> Problem:
         "warn",
         name,
         f"{name} is up, but TCP connections to its cluster port {address} fail.",
-        f"Seen by {callers}. Other nodes keep what is written for {name}, and nothing is lost.",
+        f"Reported by {callers}. Other nodes store hints for {name}, and nothing is lost.",
         (
             Remedy(
-                f"Let the firewalls pass TCP from {callers} to {address}. The cluster port needs "
-                "both TCP and UDP."
+                f"Configure the firewalls to allow TCP from {callers} to {address}. The cluster "
+                "port needs both TCP and UDP."
             ),
         ),
     )
@@ -70,17 +70,18 @@ def _port_closed(name: str, address: str, callers: str) -> Problem:
 
 def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
     me, name = seen.name, other.name
-    writes = spoken_count(other.undelivered, "write")
+    hints = spoken_count(other.undelivered, "hint")
     return Problem(
         "hints_stay",
         "warn",
         name,
-        f"{name} is up, but {me} cannot hand over {writes} that {name} has missed.",
-        f"Reads get these files from other nodes. Until {name} has them, they have one copy less.",
+        f"{name} is up, but {me} cannot deliver {hints} to it.",
+        f"Reads get these files from other nodes. Until {name} has them, they have one replica "
+        "fewer.",
         (
-            Remedy(f"Look for the reason in the log of {me}."),
+            Remedy(f"Check the log of {me} for the cause."),
             Remedy(
-                "See whether the task handoff is paused or has little time.",
+                "Check whether the handoff task is paused or throttled.",
                 seen.ask("/v1/background"),
             ),
         ),
@@ -88,7 +89,10 @@ def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
 
 
 def _udp_blocked(seen: Snapshot, other: Neighbour) -> Problem:
-    remedy = f"Let the firewalls pass UDP between {seen.address} and {other.address}, both ways."
+    remedy = (
+        f"Configure the firewalls to allow UDP between {seen.address} and {other.address}, both "
+        "ways."
+    )
     if other.is_of_other_family:
         remedy = (
             f"One of {seen.address} and {other.address} has only IPv4, and the other only IPv6. "
@@ -98,8 +102,8 @@ def _udp_blocked(seen: Snapshot, other: Neighbour) -> Problem:
         "udp_blocked",
         "warn",
         other.name,
-        f"{other.name} answers {seen.name} over TCP, but not over UDP.",
-        "Files are served as usual. But the nodes notice later that one of them is away.",
+        f"{other.name} responds to {seen.name} over TCP, but not over UDP.",
+        "Files are served normally, but failure detection is slower.",
         (Remedy(remedy),),
     )
 
@@ -118,9 +122,14 @@ def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
                 "zone_away",
                 "warn",
                 zone,
-                f"{spoken_names(names)} of zone {zone} went away at the same moment.",
-                "Probably something that they share has failed, such as a switch or the power.",
-                (Remedy(f"Look at what the machines of zone {zone} share, before each of them."),),
+                f"{spoken_names(names)} of zone {zone} went down at the same time.",
+                "A shared component has probably failed, such as a switch or the power supply.",
+                (
+                    Remedy(
+                        f"Check the shared infrastructure of zone {zone} before the individual "
+                        "machines."
+                    ),
+                ),
             )
 
 
@@ -134,8 +143,8 @@ def _mixed_releases(seen: Snapshot) -> Problem:
         "note",
         seen.name,
         f"The nodes have run different releases for over a day: {told}.",
-        "They work together, but an upgrade should be finished.",
-        (Remedy("Upgrade the rest, one node after the other."),),
+        "The releases are compatible, but the upgrade should be finished.",
+        (Remedy("Upgrade the remaining nodes, one at a time."),),
     )
 
 
@@ -149,7 +158,11 @@ def _crowded_files(seen: Snapshot) -> Problem:
         "many_versions",
         "warn",
         seen.name,
-        f"The file {name} has {count} versions that do not know of each other.{more}",
-        f"Each read and write carries all of them. At {VERSIONS_MAX}, writes are refused.",
-        (Remedy("Let clients send back the X-Dynamo-Context of their last read with each write."),),
+        f"The file {name} has {count} siblings.{more}",
+        f"Each read and write transfers all siblings. At {VERSIONS_MAX}, writes are rejected.",
+        (
+            Remedy(
+                "Make clients send back the X-Dynamo-Context of their last read with each write."
+            ),
+        ),
     )

@@ -58,7 +58,7 @@ def explain_by_speed(seen: Snapshot) -> tuple[list[Problem], Snapshot]:
 def speed_up(seen: Snapshot) -> Remedy:
     """Return what to do about a problem that follows from the slow nodes."""
     return Remedy(
-        f"Make {' and '.join(seen.slow[:3])} quick again. This says how.",
+        f"Fix the slowness of {' and '.join(seen.slow[:3])}. This command shows the cause.",
         f"dynamo doctor --node {seen.node}",
     )
 
@@ -90,33 +90,35 @@ def _reported(node: str, speed: SpeedReport, has_trouble: bool) -> Iterator[Prob
             "warn",
             node,
             f"The disk of {node} with {speed.slow_disk} is slow.",
-            f"It needs {latency(speed.sync)} or more to make a write durable. Writes that need "
-            "this node wait as long. Nothing is lost.",
+            f"Its sync latency is {latency(speed.sync)} or more, which delays writes that need "
+            "this node. Nothing is lost.",
             (
-                Remedy(f"See on {node} whether other programs keep the disk busy.", "iostat -x 5"),
                 Remedy(
-                    "If not, it may be failing. Look for its errors.", "journalctl -k -p warning"
+                    f"Check on {node} whether other programs keep the disk busy.", "iostat -x 5"
+                ),
+                Remedy(
+                    "If not, it may be failing. Check the kernel log.", "journalctl -k -p warning"
                 ),
             ),
         )
 
 
 def _stalling(node: str, speed: SpeedReport) -> Problem:
-    means = f"Its work often waits, for {latency(speed.delay)} on average. {_EFFECT}"
+    means = f"Its event loop is often delayed, by {latency(speed.delay)} on average. {_EFFECT}"
     if speed.stalls == "starved":
-        says = f"{node} is slow, because its processors are overloaded."
-        remedy = Remedy(f"See what else runs on {node}. Stop that, or add processors.", "top")
+        says = f"{node} is slow, because its CPUs are overloaded."
+        remedy = Remedy(f"Check what else runs on {node}. Stop it, or add CPUs.", "top")
         return Problem("processors_starved", "warn", node, says, means, (remedy,))
     if speed.stalls == "throttled":
-        says = f"{node} is slow, because it uses up its limit of processor time."
+        says = f"{node} is slow, because it is throttled by its CPU limit."
         remedy = Remedy(f"Raise the CPU limit of the container or the service of {node}.")
         return Problem("processors_starved", "warn", node, says, means, (remedy,))
     remedy = Remedy(
-        f"See on {node} whether the machine swaps (si, so), waits for a disk (wa) or loses time to "
-        "other virtual machines (st), and whether a program stops the process.",
+        f"Check on {node} whether the machine swaps (si, so), waits for a disk (wa) or loses time "
+        "to other virtual machines (st), and whether a program pauses the process.",
         "vmstat 5",
     )
-    says = f"{node} is slow, because its process stands still again and again."
+    says = f"{node} is slow, because its process stalls repeatedly."
     return Problem("node_slow", "warn", node, says, means, (remedy,))
 
 
@@ -127,7 +129,8 @@ def _answering_slowly(seen: Snapshot) -> Iterator[Problem]:
     trips.pop(seen.name, None)
     if len(trips) > 1 and min(trips.values()) >= SLOW_ANSWER_S:
         yield _far(
-            seen.name, f"All others need {latency(min(trips.values()))} or more to answer it."
+            seen.name,
+            (f"Its round-trip time to every other node is {latency(min(trips.values()))} or more."),
         )
     for node, seconds in trips.items():
         if seconds >= SLOW_ANSWER_S:
@@ -135,14 +138,14 @@ def _answering_slowly(seen: Snapshot) -> Iterator[Problem]:
             if rest and seconds >= UNLIKE_FACTOR * median(rest):
                 yield _far(
                     node,
-                    f"It needs {latency(seconds)} to answer {seen.name}, "
-                    f"and the others {latency(median(rest))}.",
+                    f"Its round-trip time from {seen.name} is {latency(seconds)}, compared with "
+                    f"{latency(median(rest))} for the other nodes.",
                 )
     for other in others:
         if other.tcp_blocked and other.takes_connections:
             yield _far(
                 host_of(other.name),
-                f"It takes the connections of {seen.name}, but does not answer in time.",
+                f"It accepts connections from {seen.name}, but does not respond in time.",
             )
 
 
@@ -151,10 +154,10 @@ def _far(node: str, measured: str) -> Problem:
         "node_slow",
         "warn",
         node,
-        f"{node} is slow to answer the other nodes.",
+        f"{node} is slow to respond to the other nodes.",
         f"{measured} {_EFFECT}",
         (
-            Remedy(f"See whether the machine of {node} is overloaded.", "top"),
-            Remedy(f"If not, test the network to {node} for delays and lost packets."),
+            Remedy(f"Check whether the machine of {node} is overloaded.", "top"),
+            Remedy(f"If not, test the network to {node} for latency and packet loss."),
         ),
     )
