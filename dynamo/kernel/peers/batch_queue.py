@@ -1,11 +1,10 @@
-"""A queue of requests to one peer, which are sent in batches.
+"""A bounded queue that sends requests to one peer in batches.
 
-While a batch is on its way, new requests wait in the queue. They go out together as the next batch.
-So one HTTP request is shared by more operations the higher the load is. A slow peer fills only its
-own queue. If the queue is full, further requests fail at once.
+Requests queue while a batch is in flight, so batches grow with the load. A slow peer fills only its
+own queue, and further requests to it then fail immediately.
 
-A batch is answered when all of its requests are. If the peer's disk is slow, a single request can
-take long. So new requests then do not wait for a late batch.
+Waiting for the previous batch is too expensive in two cases, in which batches are pipelined
+instead: the peer is distant, or reads are waiting for a slow disk.
 """
 
 from __future__ import annotations
@@ -20,6 +19,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke
+from dynamo.kernel.interfaces import DISTANT_S
+from dynamo.kernel.peers.round_trip import RoundTripTime
 from dynamo.kernel.wire.error_codec import AGAIN, decode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ErrorReply
@@ -39,10 +40,18 @@ QUEUE_BYTES_MAX = 32 * 1024 * 1024
 """Maximum request count and size of one queue."""
 
 LATE_S = 0.01
-"""Seconds after which a batch is late, so that others need not wait for it."""
+"""Seconds after which the next batch may overtake one that is waiting for a slow disk."""
 
 LATE_MAX = 8
-"""The number of batches that may be on their way while some are late."""
+"""Maximum number of batches in flight while disks are slow."""
+
+BATCHES_PER_ROUND_TRIP = 16
+INTERVAL_MIN_S = 0.0025
+"""Batches to a distant peer are spaced evenly over its round trip, but at least this far apart."""
+
+PIPELINED_MAX = 24
+PIPELINED_BYTES_MAX = 2 * BYTES_MAX
+"""Number and total size of the batches in flight at which pipelining to a distant peer pauses."""
 
 GATHER_OPS = 20
 """Batch size at which coalescing stops. One HTTP request costs as much CPU as dozens of reads."""
@@ -55,7 +64,7 @@ Batch = dict[Deferred[PeerReply], AnyRequest]
 
 @attrs.define(eq=False, slots=False)
 class BatchQueue:
-    """The requests to the member `peer`, with at most `in_flight_max` batches on their way."""
+    """One lane's requests to `peer`. Without pipelining, `in_flight_max` batches run at once."""
 
     peer: str
     _clock: IReactorTime
@@ -65,15 +74,18 @@ class BatchQueue:
     _filled: set[BatchQueue] = attrs.field(factory=set)
     """The node's non-empty queues. This queue adds and removes itself."""
     _is_slow: Callable[[], bool] = lambda: False
-    """True while a batch may wait for a slow disk. Then more are sent if the last one is late."""
+    """Returns True while batches are likely to wait for a slow disk."""
     _gathers: bool = False
     """Whether to delay a batch for as long as each reactor iteration adds a request."""
     _is_quiet: Callable[[], bool] = lambda: False
     """Returns True if the node is nearly idle, so that waiting would not enlarge a batch."""
+    _round_trip: RoundTripTime = attrs.field(factory=RoundTripTime)
+    """The peer's latency. The default has no samples, so the peer never counts as distant."""
     _last_count: int = 0
     """Size of the previous batch. Coalescing is skipped after a batch of one."""
     _in_flight: int = 0
     """Number of unanswered batches, excluding oversized requests."""
+    _in_flight_bytes: int = 0
     _alone: int = 0
     """Number of unanswered oversized requests."""
     _sent_at: float = 0.0
@@ -147,10 +159,22 @@ class BatchQueue:
         self._gave_up = 0
 
     def _flush_soon(self) -> None:
-        """Send the next batch at the end of this turn, unless it has to wait for another."""
+        """Schedule the next batch, unless it has to wait for a response."""
         if self._in_flight < self._in_flight_max or self._may_overtake():
             self._flushing = True
             self._clock.callLater(0, self._gather if self._gathers else self._flush)
+        elif self._may_pipeline():
+            self._flushing = True
+            interval_s = max(self._round_trip.seconds / BATCHES_PER_ROUND_TRIP, INTERVAL_MIN_S)
+            wait_s = self._sent_at + interval_s - self._clock.seconds()
+            self._clock.callLater(max(wait_s, 0), self._flush)
+
+    def _may_pipeline(self) -> bool:
+        return (
+            self._round_trip.seconds > DISTANT_S
+            and self._in_flight < PIPELINED_MAX
+            and self._in_flight_bytes < PIPELINED_BYTES_MAX
+        )
 
     def _may_overtake(self) -> bool:
         """Return True if the last batch is late, and probably waits for a slow disk."""
@@ -190,18 +214,20 @@ class BatchQueue:
             self._alone += 1
         else:
             self._in_flight += 1
+        self._in_flight_bytes += size
         self._sent_at = self._clock.seconds()
         sent = ensureDeferred(self._send(list(batch.values())))
         self._under_way[sent] = batch
-        sent.addBoth(self._end_batch, sent, is_alone)
+        sent.addBoth(self._end_batch, sent, size, is_alone)
         if self._queue and not self._flushing:
             self._flush_soon()
 
     def _end_batch(
-        self, result: Replies | Failure, sent: Deferred[Replies], is_alone: bool
+        self, result: Replies | Failure, sent: Deferred[Replies], size: int, is_alone: bool
     ) -> None:
         """Schedule the next batch, and give each caller its reply or the batch's failure."""
         batch = self._under_way.pop(sent)
+        self._in_flight_bytes -= size
         if is_alone:
             self._alone -= 1
         else:

@@ -7,6 +7,7 @@ caller knows whether a request is idempotent.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -118,14 +119,16 @@ class PeerResponse:
 
 @attrs.define(eq=False)
 class _Peer:
-    """The endpoint of one peer address and its idle connections, most recently used last."""
+    """The endpoint of one peer address and its idle connections."""
 
     endpoint: IStreamClientEndpoint
     host: bytes
     """The value of the `Host` header."""
     dial_tls: Callable[[], SSL.Connection] | None
     """Creates the TLS state for a new connection. None for plaintext."""
-    idle: list[PeerConnection] = attrs.field(factory=list)
+    idle: deque[PeerConnection] = attrs.field(factory=deque)
+    """Large requests take and return connections at the left end, and small ones at the right. So
+    large requests reuse the connections whose TCP windows have already grown."""
     idle_max: int = IDLE_MAX
     connected_at: float = -inf
 
@@ -147,6 +150,7 @@ class PeerConnection(Protocol):
         self._parser = HttpResponseParser(self)
         self._size = 0
         self._is_complete = False
+        self._is_large = False
         self._is_last = False
         """True if the peer will close the connection after this response."""
         self.is_unused = False
@@ -162,9 +166,9 @@ class PeerConnection(Protocol):
         self._tcp.SEND_LIMIT = TRANSFER_BYTES
         self._tcp.bufferSize = READ_BYTES
 
-    def ask(self, request: list[bytes]) -> Deferred[IResponse]:
+    def ask(self, request: list[bytes], is_large: bool) -> Deferred[IResponse]:
         """Send an encoded HTTP request. Cancelling the Deferred aborts the connection."""
-        self.is_unused = False
+        self.is_unused, self._is_large = False, is_large
         self._answer = Deferred(self._give_up)
         if self._writer is None:
             self.transport.writeSequence(request)
@@ -232,7 +236,7 @@ class PeerConnection(Protocol):
         self._tcp.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
             self._size, self._is_complete = 0, False
-            idle.append(self)
+            (idle.appendleft if self._is_large else idle.append)(self)
         else:
             self.transport.loseConnection()
         if answer is not None:
@@ -287,11 +291,11 @@ class PeerAgent:
         if method != b"GET":
             lines.append(b"Content-Length: %d" % body.length)
         head = b"\r\n".join([*lines, b"\r\n"])
-        request = [head, *body.pieces]
-        if body.length <= READ_BYTES:
+        request, is_large = [head, *body.pieces], body.length > READ_BYTES
+        if not is_large:
             request = [b"".join(request)]
         if peer.idle:
-            return peer.idle.pop().ask(request)
+            return (peer.idle.popleft() if is_large else peer.idle.pop()).ask(request, is_large)
         if self._look is None:
             self._look = self._reactor.callLater(IDLE_S, self._close_unused)
         dial = _Dial(peer)
@@ -299,7 +303,7 @@ class PeerAgent:
 
         def ask(_: object) -> Deferred[IResponse]:
             peer.connected_at = self._reactor.seconds()
-            return dial.connection.ask(request)
+            return dial.connection.ask(request, is_large)
 
         return connected.addCallback(ask)
 

@@ -29,14 +29,26 @@ from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.chunk_queue import ChunkQueue
 from dynamo.kernel.peers.peer_agent import WholeBody
 from dynamo.kernel.peers.peer_link import Body, PeerLink
+from dynamo.kernel.peers.round_trip import RoundTripTime
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.chunk_batches import decode_statuses
-from dynamo.kernel.wire.message import READS, AnyRequest, Lane, PeerReply, PeerRequest, Reply
+from dynamo.kernel.wire.message import (
+    READS,
+    WRITES,
+    AnyRequest,
+    Lane,
+    PeerReply,
+    PeerRequest,
+    Reply,
+)
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import ErrorReply
+from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
+
+CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
+"""The kernel's lanes on which clients wait. They are pipelined to distant peers."""
 
 REFUSALS = (400, 413)
 """HTTP statuses with which a peer rejects a malformed or oversized batch."""
@@ -62,7 +74,7 @@ class RemoteReplica:
         since = op.since
         if since > FORWARDED_WRITES and UNKNOWN < self._protocol.version_of(self.name) < since:
             return self._call_older(op)
-        return (self._queues.get(op.lane) or self._add_queue(op.lane)).call(op)
+        return (self._queues.get(op.lane) or self._add_queue(op)).call(op)
 
     def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Emulate or fail a request that the peer's release would reject along with its batch."""
@@ -77,7 +89,9 @@ class RemoteReplica:
             queue.fail_waiting(error)
         self._link.give_up()
 
-    def _add_queue(self, lane: Lane) -> BatchQueue:
+    def _add_queue(self, op: AnyRequest) -> BatchQueue:
+        lane = op.lane
+        has_clients = op.is_foreground or lane in CLIENT_LANES
         # Created on demand, because most members of a large cluster never talk to each other.
         queue = self._queues[lane] = BatchQueue(
             self.name,
@@ -88,6 +102,7 @@ class RemoteReplica:
             is_slow=self._client.is_slow if lane is READS else lambda: False,
             gathers=lane is READS,
             is_quiet=self._client.is_quiet if lane is READS else lambda: False,
+            round_trip=self._link.round_trip if has_clients else RoundTripTime(),
         )
         return queue
 

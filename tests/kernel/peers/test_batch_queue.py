@@ -16,7 +16,8 @@ from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import batch_queue as lane_module
-from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
+from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, PIPELINED_MAX, BatchQueue
+from dynamo.kernel.peers.round_trip import RoundTripTime
 from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
@@ -36,12 +37,14 @@ class Peer:
         self.heard: dict[str, Any] = {}
         self.broken_off: list[object] = []
         self.is_slow = self.is_quiet = False
+        self.round_trip = RoundTripTime()
         self.queue = BatchQueue(
             "n2",
             self.clock,
             self._send,
             in_flight_max,
             is_slow=lambda: self.is_slow,
+            round_trip=self.round_trip,
             gathers=gathers,
             is_quiet=lambda: self.is_quiet,
         )
@@ -132,6 +135,29 @@ def test_operations_do_not_wait_for_a_batch_that_a_slow_disk_delays() -> None:
         peer.ask(str(number))
         peer.turn()
     assert peer.sizes() == [1, 3, *[1] * (LATE_MAX - 1)]
+
+
+@pytest.mark.parametrize(("round_trip_s", "batches"), [(0.001, 1), (0.1, PIPELINED_MAX)])
+def test_batches_are_pipelined_only_to_a_distant_peer(round_trip_s: float, batches: int) -> None:
+    peer = Peer()
+    peer.round_trip.add_sample(0, round_trip_s)
+    for number in range(400):
+        peer.ask(str(number))
+        peer.clock.advance(0.001)
+    assert peer.sizes() == [1, *[7] * (batches - 1)]
+
+
+def test_pipelining_has_a_limit_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lane_module, "PIPELINED_BYTES_MAX", 2 * lane_module.weight(BucketRead("")))
+    peer = Peer()
+    peer.round_trip.add_sample(0, 0.1)
+    for name in "abcd":
+        peer.ask(name)
+        peer.clock.advance(0.01)
+    assert peer.sizes() == [1, 1]
+    peer.answer(1)
+    peer.turn()
+    assert peer.sizes() == [1, 1, 2]
 
 
 def test_a_batch_has_a_limit_in_operations(monkeypatch: pytest.MonkeyPatch) -> None:
