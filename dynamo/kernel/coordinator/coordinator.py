@@ -92,7 +92,7 @@ class Coordinator(BucketOperations):
         found = await self.replicas.find_bucket(bucket)
         quorum = self.replicas.quorum_for(found, options, "write")
         # Run the checks that can fail before the client sends the body.
-        length, quotas = upload.body.length, None
+        raw, length, quotas = key.encode(), upload.body.length, None
         if found.properties.max_bytes is not None and not upload.is_counted:
             quotas = offered(self.seams.quotas, "quotas")
             await quotas.require_room(self, found, key, length or 1, attempt)
@@ -101,20 +101,19 @@ class Coordinator(BucketOperations):
         asked = self._with_condition(found, key, options, condition, attempt, client_left)
         if asked is not None:
             await self._conditions.check(asked, is_large=length is None or length > INLINE_MAX)
-
         # Replicate the chunks first, then the record that references them.
         write = self.replicas.write_id(attempt if asked is None else asked.attempt)
-        raw, layout = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, quorum, write)
         draft = with_author(received.draft, author)
         try:
+            if asked is not None or not quorum.keeps_latest:
+                await received.wait_until_stored()  # Otherwise overlapped with the timestamp read.
             if quotas is not None and length is None:
                 await quotas.require_room(self, found, key, draft.size, attempt)
-            # The ring or the bucket may have changed while the body arrived.
-            before, found = found, self.replicas.latest_of(found)
-            if found is not before or self.view.layout is not layout:
-                quorum = self.replicas.quorum_for(found, options, "write")
+            found = self.replicas.latest_of(found)  # The bucket or ring may have changed.
+            quorum = self.replicas.quorum_for(found, options, "write")
             order = WriteOrder(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
+            order = replace(order, is_new_key=upload.is_new_key, transfer=received.transfer)
             written = await self._write(found, key, order, asked)
         except BaseException:
             self.bodies.discard(received)

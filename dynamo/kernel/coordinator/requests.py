@@ -55,6 +55,8 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """True if the bytes already count towards the bucket's quota."""
     is_plain: bool = False
     """True to bypass the bucket's default encryption."""
+    is_new_key: bool = False
+    """True if the key contains a fresh unique id, so there is no earlier version to supersede."""
     describe: Callable[[], dict[str, str]] | None = None
     """Returns extra metadata after the body is read. Its `etag` entry replaces the default ETag."""
 

@@ -45,6 +45,7 @@ class VersionImport:
             upload, self._bucket, self._record_key, self._quorum(), self._write_id
         )
         self._uncommitted.append(received)
+        await received.wait_until_stored()
         return received.draft
 
     async def commit(self, version: Version, context: Context | None = None) -> None:

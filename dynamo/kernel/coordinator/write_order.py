@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from dynamo.errors import QuorumNotMet, Replaced
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.client_disconnects import never_leaves
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
@@ -36,6 +37,8 @@ class WriteOrder(msgspec.Struct, frozen=True):
     """True if the key cannot have been written before, so its timestamps need not be read."""
     author: str = ""
     """The encoded author of a delete. For a write, the author is in `draft`."""
+    transfer: ChunkFanOut | None = None
+    """The replication of the draft's chunks, which must complete before the version is created."""
 
     @property
     def record_id(self) -> RecordId:

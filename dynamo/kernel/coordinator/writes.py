@@ -106,15 +106,20 @@ class WriteCoordinator:
                 order = self._mark_isolated(order)
             elif order.draft is None and self.is_listened(order.bucket_id):
                 order = self._with_time(order)  # Retain the tombstone for feed consumers.
+            names, stamps = self._nodes_for_dot(order, preference), None
+            if order.competes_by_stamp and names:
+                # The first node almost always issues the dot, and adds its own timestamp.
+                stamps = self._ask_for_stamps(order, preference, names[0])
+            if order.transfer is not None:
+                await order.transfer.complete()
             if order.attempt is not None and not order.attempt.first:
                 found = await self.retries.look(order, preference)
                 if found.record.has_write(order.write):
                     return await self.retries.earlier_answer(order, preference, since, found)
-            names = self._nodes_for_dot(order, preference)
             gives_dot = names and names[0] == replication.view.name
             if gives_dot and self._is_stored_first(order, preference):
-                return await self._store(order, preference, stamp, since, names[1:])
-            return await self._publish(order, preference, stamp, since, names)
+                return await self._store(order, preference, stamp, stamps, since, names[1:])
+            return await self._publish(order, preference, stamp, stamps, since, names)
         except OtherTryStored:
             found = await self.retries.look(order, preference)
             if not found.record.has_write(order.write):
@@ -182,6 +187,7 @@ class WriteCoordinator:
         order: WriteOrder,
         preference: PreferenceList,
         stamp: int,
+        stamps: StampInquiry | None,
         since: int,
         others: Sequence[str],
     ) -> WriteResult:
@@ -199,8 +205,7 @@ class WriteCoordinator:
                 known = await self._known_with_others(order, lacked)
                 stamp = max(stamp, _highest_stamp(known) + 1)
                 context = known.context if context is None else context
-            if order.competes_by_stamp:
-                stamps = self._ask_for_stamps(order, preference, me)
+            if stamps is not None:
                 stamp = await self._raise_stamp(order, preference, stamp, stamps)
             require_client(order.client_left)
             if self._own.is_stalled:
@@ -214,7 +219,7 @@ class WriteCoordinator:
                 raise
             if isinstance(error, DiskStalls):
                 others = [*others, me]  # This node may be the only owner, and merely slow.
-            return await self._publish(order, preference, stamp, since, others, error)
+            return await self._publish(order, preference, stamp, None, since, others, error)
         assert spread.record is not None
         return _result(order, spread.record, spread, me)
 
@@ -261,6 +266,7 @@ class WriteCoordinator:
         order: WriteOrder,
         preference: PreferenceList,
         stamp: int,
+        stamps: StampInquiry | None,
         since: int,
         names: Sequence[str],
         refusal: DynamoError | None = None,
@@ -269,10 +275,7 @@ class WriteCoordinator:
 
         `refusal` is the error that prevented a local commit, if any.
         """
-        view, stamps = self.replication.view, None
-        if order.competes_by_stamp and names:
-            # The first node almost always issues the dot, and its reply includes its timestamp.
-            stamps = self._ask_for_stamps(order, preference, names[0])
+        view = self.replication.view
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
         found = await (
             reserve(order, names)

@@ -14,15 +14,17 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
+    BACKLOG_MIN,
+    BUSY_BYTES,
     GATHER_S,
-    LAG_MAX,
     SINGLE_CHUNKS,
     WARM_CHUNKS,
-    WINDOW,
 )
 from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.send_window import (
+    GROUP_CHUNKS,
+)
 from dynamo.kernel.coordinator.bodies.uploads import (
-    BUSY_BYTES,
     CHUNK_BYTES,
     INLINE_MAX,
     StoredBody,
@@ -35,6 +37,10 @@ from dynamo.rest.digests import check_digests
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
 from tests.support.disk import sweep_chunks
+
+WINDOW = GROUP_CHUNKS - 1
+"""Chunks in flight to a slow replica while the next one is read."""
+LAG_MAX = GROUP_CHUNKS + BACKLOG_MIN
 
 LARGE = bytes(range(256)) * (INLINE_MAX // 64)
 

@@ -1,274 +1,352 @@
-"""Sends the chunks of one upload to several replicas, each at its own speed.
+"""Replicates the chunks of one upload to several targets, each at its own rate.
 
-The chunks go in *groups*. While a long body comes fast and all targets keep pace, a group has
-several chunks, which share a request to each peer. Otherwise it has one.
-
-A target that is `LAG_MAX` groups behind gets no more of them, and hinted handoff brings it the file
-later. If fewer than W targets keep up, the client has to wait.
+Each target has a `SendWindow`, and a backlog of chunks that do not fit into it yet. The client gets
+backpressure unless a write quorum of targets can take another chunk. A target whose backlog grows
+too long is dropped, and receives the file later by hinted handoff.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import QuorumNotMet, StorageFull
+from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS, SendWindow
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
-from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease, drop_frames
+from dynamo.runtime.memory_budget import SPARE_PART, MemoryBudget, MemoryLease, drop_frames
 from dynamo.runtime.outcomes import all_results
 
-WINDOW = 3
-"""Groups that may be on their way to the targets while the next one is read from the client."""
+BUSY_BYTES = 8 * 1024 * 1024
+"""A node counts as busy while other requests use at least this much of its memory budget."""
 
 WARM_CHUNKS = 4
-"""Chunks after which one more may be on its way from a busy node, until there are `WINDOW`. There a
-short body would gain nothing by a full window, and requests behind it would wait longer."""
+"""On a busy node, an upload may add one chunk in flight per this many sent. Short uploads would
+gain nothing from a full window there, and would delay other requests."""
 
-LAG_MAX = 6
-"""Groups that a target may be behind before it gets no more of them."""
-
-GROUP_CHUNKS = 4
-"""Chunks of the largest group."""
+BACKLOG_MIN = 2
+"""Backlog, in chunks, that a target may have even under memory pressure."""
 
 SINGLE_CHUNKS = 8
-"""The first chunks of a body, which go alone. So a short body is stored while it arrives."""
+"""Number of initial chunks that are sent ungrouped, so that short uploads have low latency."""
 
 GATHER_S = 0.1
-"""Seconds for which the first chunk of a group waits for the others."""
+"""Maximum seconds that a chunk waits for others to share its request."""
 
 STRAGGLE_S = 1.0
-"""Seconds for which an upload waits for the other targets when enough of them have all chunks."""
+"""Maximum seconds to wait for the remaining targets once a quorum has all chunks."""
+
+BACKLOG_WAIT_PART = 0.25
+"""Fraction of its duration by which an upload is extended for a target that has a backlog."""
 
 RENEW_S = 15.0
-"""Seconds after which the targets hear again that an upload goes on, however slow its client is."""
+"""Seconds between renewals of an upload's chunk pins."""
 
 
-class _Piece(NamedTuple):
-    """The name of a question: a target, and the number of what it was sent."""
+@attrs.define(eq=False)
+class _Chunk:
+    digest: bytes
+    data: bytes
+    lease: MemoryLease
+    references: int = 1
+    """Number of backlogs and requests that need `data`, plus one until it is dispatched."""
 
+
+@attrs.define(eq=False)
+class _Target:
+    replica: Replica
+    window: SendWindow
+    backlog: deque[_Chunk] = attrs.field(factory=deque)
+    requests: int = 0
+    """Number of unanswered requests."""
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.requests or self.backlog)
+
+
+class _RequestId(NamedTuple):
     target: str
     number: int
 
 
-class _Chunk(NamedTuple):
-    digest: bytes
-    data: bytes
-    room: MemoryLease
+class _Request(NamedTuple):
+    digests: Sequence[bytes]
+    chunks: Sequence[_Chunk]
+    sent_at: float
+    delivered: int
+    """The target's `SendWindow.delivered` when the request was sent."""
 
 
-class ChunkFanOut(Poll[_Piece, None]):
-    """The chunks of an upload on their way to `targets`, of which `needed` must get them all.
+class ChunkFanOut(Poll[_RequestId, None]):
+    """Sends an upload's chunks to `replicas`, of which the quorum `needed` must store them all.
 
-    The targets keep the chunks until the upload with the name `upload` ends
-    (`dynamo.kernel.storage.records.chunk_pins`). Call `complete` or `discard` in the end.
-
-    The methods raise `QuorumNotMet` and `StorageFull`.
+    The replicas pin the chunks under the id `upload`. The caller must finish with `complete` or
+    `discard`. Methods raise `StorageFull` or `QuorumNotMet` if too many replicas fail, or make no
+    progress for `timeout` seconds.
     """
 
     def __init__(
-        self, upload: bytes, targets: Sequence[Replica], needed: JointQuorum, clock: IReactorTime
+        self,
+        upload: bytes,
+        replicas: Sequence[Replica],
+        needed: JointQuorum,
+        clock: IReactorTime,
+        budget: MemoryBudget,
+        timeout: float,
     ) -> None:
         Poll.__init__(self, clock)
-        self.upload, self._needed = upload, needed
-        self._replicas = {target.name: target for target in targets}
-        self._keeping_up = dict.fromkeys(self._replicas)
+        self.upload, self._needed, self._budget, self._timeout = upload, needed, budget, timeout
+        self.is_complete = False
+        self._targets = {r.name: _Target(r, SendWindow(r.round_trip_s)) for r in replicas}
+        self._active = dict(self._targets)
+        """The targets that have not been dropped."""
         self._faults: dict[str, str] = {}
-        """The reason for each target that does not keep up."""
-        self._behind = Counter[str]()
-        """The number of open questions to each target."""
-        self._sent = 0
+        """The reason for which each of the other targets was dropped."""
+        self._requests: dict[_RequestId, _Request] = {}
+        self._request_count = self._response_count = self._chunk_count = self._held_bytes = 0
         self._group: list[_Chunk] = []
-        """The chunks that wait for further ones."""
+        """Chunks that are waiting for more, so that they share a request."""
         self._gathering: IDelayedCall | None = None
-        self._under_way: dict[int, tuple[tuple[bytes, ...], Sequence[MemoryLease]]] = {}
-        """The chunks of each number that some target has not answered, and their memory."""
         self._unwanted: tuple[bytes, ...] = ()
-        self._record_s: float | None = None
-        """The time that the record may take to its replicas. None until all chunks were sent."""
+        self._started_at = clock.seconds()
         self._renewal = clock.callLater(RENEW_S, self._renew)
 
-    def send(self, digest: bytes, data: bytes, room: MemoryLease) -> None:
-        """Send a verified chunk to all targets that keep up. Free its memory after the answers."""
-        self._group.append(_Chunk(digest, data, room))
-        is_fast = self._sent >= SINGLE_CHUNKS and self._within(1) == self._keeping_up.keys()
-        if len(self._group) == GROUP_CHUNKS or room.is_wanted or not is_fast:
-            self._send_group()
+    def send(self, digest: bytes, data: bytes, lease: MemoryLease) -> None:
+        """Queue a verified chunk for all active targets, and free `lease` when none needs it."""
+        self._group.append(_Chunk(digest, data, lease))
+        self._held_bytes += len(data)
+        self._chunk_count += 1
+        if len(self._group) == GROUP_CHUNKS or not self._should_gather():
+            self._dispatch_group()
         elif self._gathering is None:
-            self._gathering = self.clock.callLater(GATHER_S, self._send_group)
+            self._gathering = self.clock.callLater(GATHER_S, self._dispatch_group)
         self._require_enough()
 
-    async def wait_for_room(self, timeout: float, *, is_busy: bool) -> None:
-        """Wait until enough targets have caught up, so that the next chunk may be read.
+    async def wait_for_window(self) -> None:
+        """Wait until a quorum of targets can take another chunk."""
+        await self._wait_for_quorum(self._can_take_chunk)
 
-        `is_busy` tells that this node has other bodies to work on meanwhile.
-        """
-        await self._catch_up(min(WINDOW, self._sent // WARM_CHUNKS) if is_busy else WINDOW, timeout)
-
-    async def share(
-        self, digests: Sequence[bytes], source: Fetch, memory: MemoryBudget, timeout: float
-    ) -> None:
-        """Send each target those of the chunks that it lacks, until enough of them have all.
-
-        That may take long. It fails if no target makes progress for `timeout` seconds.
-        """
+    async def share(self, digests: Sequence[bytes], source: Fetch) -> None:
+        """Copy existing chunks from `source` to the targets that lack them, then `complete`."""
         progress = 0
 
         async def fetch(digest: bytes) -> bytes:
             nonlocal progress
             if self._unwanted:
-                raise CancelledError  # The copy was given up, for example because its client went.
-            progress += 1  # The target has the chunk before this one.
+                raise CancelledError  # The upload was discarded.
+            progress += 1  # The target has stored the previous chunk.
             return await source(digest)
 
         async def send(replica: Replica) -> None:
             nonlocal progress
             for at in range(0, len(digests), ASK_MAX):
                 some = digests[at : at + ASK_MAX]
-                await send_missing_chunks(replica, some, fetch, self.upload, memory=memory)
+                await send_missing_chunks(replica, some, fetch, self.upload, memory=self._budget)
                 progress += 1
 
-        self._send_to_all(tuple(digests), (), lambda to: Deferred.fromCoroutine(send(to)))
+        for target in list(self._active.values()):
+            self._track(target, digests, (), Deferred.fromCoroutine(send(target.replica)))
         while True:
             before = progress
             try:
-                return await self.complete(timeout)
+                return await self.complete()
             except QuorumNotMet:
                 if progress == before:
                     raise
 
-    async def complete(self, timeout: float) -> None:
-        """Wait until enough targets have all chunks, and a moment longer for the others."""
-        self._send_group()
-        await self._catch_up(0, timeout)
-        await self.wait(min(timeout, STRAGGLE_S), lambda: self._within(0) == {*self._keeping_up})
-        self._record_s = timeout
+    async def drain(self) -> None:
+        """Wait until all chunks have been sent to a quorum, though not necessarily stored."""
+        self._dispatch_group()
+        await self._wait_for_quorum(lambda target: not target.backlog)
+
+    async def complete(self) -> None:
+        """Wait until a quorum of targets has all chunks, and briefly for the other targets."""
+        if self.is_complete:
+            return
+        self._dispatch_group()
+        await self._wait_for_quorum(lambda target: target.is_idle)
+        active, now = self._active.values(), self.clock.seconds()
+        left_s = min(self._timeout, STRAGGLE_S)
+        if any(target.backlog for target in active):
+            grace_s = min(left_s, max(GATHER_S, BACKLOG_WAIT_PART * (now - self._started_at)))
+            await self.wait(grace_s, lambda: not any(target.backlog for target in active))
+            self._drop_lagging(BACKLOG_MIN)
+            left_s -= self.clock.seconds() - now
+        await self.wait(left_s, lambda: all(target.is_idle for target in active))
+        self._drop_lagging(0)
+        self.is_complete = True
         self._end_renewals()
 
     def discard(self, digests: Sequence[bytes]) -> None:
-        """Delete the chunks of a failed upload on each target, once no more are on their way."""
+        """Abort the upload, and unpin its chunks on each target after its last response."""
         self._unwanted = tuple(digests)
-        for chunk in self._end_group():
-            chunk.room.free()
+        self._release(self._take_group())
         self._end_renewals()
-        for name, replica in self._replicas.items():
-            if not self._behind[name]:
-                free_chunks(replica, self._unwanted, self.upload, self.clock)
+        for name, target in self._targets.items():
+            self._drop(name, "the upload was aborted")
+            if not target.requests:
+                free_chunks(target.replica, self._unwanted, self.upload, self.clock)
 
-    def note_answer(self, name: _Piece, answer: None) -> None:
-        if self._record_s is not None:
-            # The target may have the record already, with chunks from another node. It would keep
-            # these ones for a record that never comes.
-            replica, digests = self._replicas[name.target], self._under_way[name.number][0]
-            self.clock.callLater(
-                self._record_s, free_chunks, replica, digests, self.upload, self.clock
-            )
-        self._arrived(name)
+    def note_answer(self, name: _RequestId, answer: None) -> None:
+        target, request, clock = self._targets[name.target], self._requests[name], self.clock
+        if self.is_complete:
+            # The target may already have the record, with chunks from another node. Nothing
+            # would then release these pins.
+            unpin = (target.replica, request.digests, self.upload, clock)
+            clock.callLater(self._timeout, free_chunks, *unpin)
+        window = target.window
+        window.delivered += len(request.chunks)
+        window.resize(window.delivered - request.delivered, clock.seconds() - request.sent_at)
+        self._end_request(name)
+        self._send_backlog(target)
 
-    def note_error(self, name: _Piece, error: BaseException) -> None:
+    def note_error(self, name: _RequestId, error: BaseException) -> None:
         drop_frames(error)
         self.errors[name] = error
         self._drop(name.target, str(error))
-        self._arrived(name)
+        self._end_request(name)
 
-    def _renew(self) -> None:
-        self._renewal = self.clock.callLater(RENEW_S, self._renew)
-        for name in self._keeping_up:
-            tell_until_heard(self._replicas[name], ChunksMissing((), self.upload), self.clock, 1)
+    def _has_spare_memory(self) -> bool:
+        budget = self._budget
+        return not budget.streams_waiting and budget.used <= SPARE_PART * budget.limit
 
-    def _end_renewals(self) -> None:
-        if self._renewal.active():
-            self._renewal.cancel()
+    def _can_take_chunk(self, target: _Target) -> bool:
+        window, has_memory = target.window, self._has_spare_memory()
+        limit = window.size if has_memory else GROUP_CHUNKS
+        is_busy = self._budget.used - self._held_bytes >= BUSY_BYTES
+        if not has_memory or (is_busy and not window.is_distant):
+            limit = min(limit, 1 + self._chunk_count // WARM_CHUNKS)
+        return window.in_flight + len(target.backlog) < limit
 
-    def _end_group(self) -> list[_Chunk]:
-        """Return the chunks that wait, and begin a new group."""
+    def _should_gather(self) -> bool:
+        """Return True for a long upload whose quorum has windows of several groups."""
+        if self._chunk_count <= SINGLE_CHUNKS or not self._has_spare_memory():
+            return False
+        return self._needed.is_met(self._select(lambda target: target.window.size > GROUP_CHUNKS))
+
+    def _take_group(self) -> list[_Chunk]:
         if self._gathering is not None and self._gathering.active():
             self._gathering.cancel()
         group, self._group, self._gathering = self._group, [], None
         return group
 
-    def _send_group(self) -> None:
-        if not (group := self._end_group()):
+    def _dispatch_group(self) -> None:
+        """Append the gathered chunks to each backlog, and send what the windows allow."""
+        if not (group := self._take_group()):
             return
-        for name in [name for name in self._keeping_up if self._behind[name] >= LAG_MAX]:
-            self._drop(name, "too slow")
+        targets = list(self._active.values())
+        for chunk in group:
+            chunk.references += len(targets)
+        for target in targets:
+            target.backlog += group
+        for target in targets:
+            self._send_backlog(target)
+        backlog_max = max((target.window.size_max for target in targets), default=0)
+        self._drop_lagging(backlog_max if self._has_spare_memory() else BACKLOG_MIN)
+        self._release(group)
 
-        def write(to: Replica) -> Deferred[Any]:
-            writes = [to.write_chunk(*chunk[:2], self.upload, is_verified=True) for chunk in group]
-            return writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
+    def _send_backlog(self, target: _Target) -> None:
+        backlog, window, write = target.backlog, target.window, target.replica.write_chunk
+        while backlog and window.in_flight < window.size:
+            # A group may overshoot a larger window, so that groups do not stay fragmented.
+            most = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
+            chunks = [backlog.popleft() for _ in range(min(len(backlog), most))]
+            writes = [write(c.digest, c.data, self.upload, is_verified=True) for c in chunks]
+            sent = writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
+            self._track(target, [chunk.digest for chunk in chunks], chunks, sent)
 
-        digests, _, rooms = zip(*group, strict=True)
-        self._send_to_all(digests, rooms, write)
-
-    def _send_to_all(
+    def _track(
         self,
-        digests: tuple[bytes, ...],
-        rooms: Sequence[MemoryLease],
-        send: Callable[[Replica], Deferred[None]],
+        target: _Target,
+        digests: Sequence[bytes],
+        chunks: Sequence[_Chunk],
+        sent: Deferred[Any],
     ) -> None:
-        self._sent += 1
-        self._under_way[self._sent] = (digests, rooms)
-        pieces = [_Piece(name, self._sent) for name in self._keeping_up]
-        # An early answer must not free the memory while others are still to be asked.
-        self.open.update(pieces)
-        self._behind.update(self._keeping_up.keys())
-        for piece in pieces:
-            self.ask(piece, send(self._replicas[piece.target]))
-        self._release(self._sent)
+        self._request_count += 1
+        name, window = _RequestId(target.replica.name, self._request_count), target.window
+        self._requests[name] = _Request(digests, chunks, self.clock.seconds(), window.delivered)
+        target.requests += 1
+        window.in_flight += len(chunks)
+        self.ask(name, sent)
 
-    def _arrived(self, piece: _Piece) -> None:
-        self._behind[piece.target] -= 1
-        if self._unwanted and not self._behind[piece.target]:
-            free_chunks(self._replicas[piece.target], self._unwanted, self.upload, self.clock)
-        self._release(piece.number)
+    def _end_request(self, name: _RequestId) -> None:
+        target, request = self._targets[name.target], self._requests.pop(name)
+        self._response_count += 1
+        target.requests -= 1
+        target.window.in_flight -= len(request.chunks)
+        if self._unwanted and not target.requests:
+            free_chunks(target.replica, self._unwanted, self.upload, self.clock)
+        self._release(request.chunks)
 
-    def _release(self, number: int) -> None:
-        """Free the memory of a group if all targets have answered."""
-        if not any(piece.number == number for piece in self.open):
-            _, rooms = self._under_way.pop(number, ((), ()))
-            for room in rooms:
-                room.free()
+    def _release(self, chunks: Sequence[_Chunk]) -> None:
+        for chunk in chunks:
+            chunk.references -= 1
+            if not chunk.references:
+                self._held_bytes -= len(chunk.data)
+                chunk.data = b""  # Freeing the lease may immediately run another upload.
+                chunk.lease.free()
 
-    async def _catch_up(self, behind: int, timeout: float) -> None:
-        """Wait until enough targets are at most so many groups `behind`."""
-        is_met = self._needed.is_met
-        await self.wait(
-            timeout, lambda: is_met(self._within(behind)) or not is_met(self._keeping_up.keys())
-        )
-        self._require_enough()
-        if not is_met(self._within(behind)):
-            answered = self._needed.shortfall(self._within(0))
-            raise QuorumNotMet("write", *answered, "the chunks were not stored in time")
+    async def _wait_for_quorum(self, is_ready: Callable[[_Target], bool]) -> None:
+        while not self._needed.is_met(self._select(is_ready)):
+            self._require_enough()
+            if not await self._wait_for_response():
+                answered = self._needed.shortfall(self._select(lambda target: target.is_idle))
+                raise QuorumNotMet("write", *answered, "the chunks were not stored in time")
 
-    def _within(self, behind: int) -> set[str]:
-        """Return the targets that keep up, and that are at most so many groups `behind`."""
-        return {name for name in self._keeping_up if self._behind[name] <= behind}
+    async def _wait_for_response(self) -> bool:
+        """Wait until any request succeeds or fails. Return False on timeout."""
+        before = self._response_count
+        await self.wait(self._timeout, lambda: self._response_count > before)
+        return self._response_count > before
+
+    def _select(self, matches: Callable[[_Target], bool]) -> set[str]:
+        return {name for name, target in self._active.items() if matches(target)}
+
+    def _drop_lagging(self, backlog_max: int) -> None:
+        """Drop the targets with a longer backlog, provided that the others form a quorum."""
+        lagging = self._select(lambda target: len(target.backlog) > backlog_max)
+        if lagging and self._needed.is_met(self._active.keys() - lagging):
+            for name in sorted(lagging):
+                self._drop(name, "too slow")
 
     def _drop(self, name: str, why: str) -> None:
-        self._keeping_up.pop(name, None)
-        self._faults.setdefault(name, why)
+        if (target := self._active.pop(name, None)) is not None:
+            self._faults[name], unsent = why, list(target.backlog)
+            target.backlog.clear()
+            self._release(unsent)
 
     def _require_enough(self) -> None:
-        if self._needed.is_met(self._keeping_up.keys()):
+        if self._needed.is_met(self._active.keys()):
             return
         why = fault_clause(self._faults)
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
             raise StorageFull(f"Too few nodes have room ({why}).")
-        raise QuorumNotMet("write", *self._needed.shortfall(self._keeping_up.keys()), why)
+        raise QuorumNotMet("write", *self._needed.shortfall(self._active.keys()), why)
+
+    def _renew(self) -> None:
+        self._renewal = self.clock.callLater(RENEW_S, self._renew)
+        for target in self._active.values():
+            tell_until_heard(target.replica, ChunksMissing((), self.upload), self.clock, 1)
+
+    def _end_renewals(self) -> None:
+        if self._renewal.active():
+            self._renewal.cancel()
 
 
 def free_chunks(
     replica: Replica, digests: Sequence[bytes], upload: bytes, clock: IReactorTime
 ) -> None:
-    """Tell a node that an upload needs these chunks no more.
+    """Release an upload's pins on a node, which then deletes the unreferenced chunks.
 
-    A node that never hears it frees them after its next start, or after a day.
+    A node that misses the request deletes them after its next start, or after a day.
     """
     tell_until_heard(replica, ChunksDiscard(tuple(digests), upload), clock)

@@ -45,9 +45,6 @@ CHUNK_BYTES = 1024 * 1024
 FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
 """Maximum file size, including multipart uploads."""
 
-BUSY_BYTES = 8 * CHUNK_BYTES
-"""A node counts as busy while its bodies take more memory than this, which is more than one has."""
-
 TRY_BYTES = 4
 """Length of the random suffix that distinguishes the upload ids of a retried write."""
 
@@ -68,6 +65,13 @@ class ReceivedBody(msgspec.Struct, frozen=True):
     upload: bytes = b""
     """The upload id under which the chunks are pinned
     (`dynamo.kernel.storage.records.chunk_pins`)."""
+    transfer: ChunkFanOut | None = None
+    """The replication of the chunks, if the last ones may still be in flight."""
+
+    async def wait_until_stored(self) -> None:
+        """Wait until a quorum has all chunks. Raises `QuorumNotMet` and `StorageFull`."""
+        if self.transfer is not None:
+            await self.transfer.complete()
 
 
 @attrs.frozen
@@ -99,6 +103,8 @@ class StoredBody:
     holders: tuple[str, ...]
     """Members to fetch missing chunks from, in order of preference."""
 
+    last_chunk: bytes = b""
+    """The data of the last of `chunks`, if that one is not stored anywhere yet."""
     origin: ChunkOrigin | None = None
     """An alternative source for the chunks. The `holders` then only pin them during the copy."""
 
@@ -156,8 +162,9 @@ class BodyTransfer:
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write: bytes
     ) -> ReceivedBody:
-        """Read a whole body for the write with id `write`, and store any chunks on `targets()`.
+        """Read a whole body for the write with id `write`, and send any chunks to `targets()`.
 
+        The caller must then await `wait_until_stored`, and call `discard` on any failure.
         Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
         """
         length = upload.body.length
@@ -195,31 +202,28 @@ class BodyTransfer:
                 chunks.append(digest)
                 spread.send(digest, piece, room)
                 del piece  # Do not retain the chunk while waiting for the client.
-                await self._wait_for_room(spread)
+                await spread.wait_for_window()
                 piece = await upload.body.read(self.chunk_bytes)
-            await spread.complete(self.timeout)
+            await spread.drain()
         except BaseException:
             spread.discard(chunks)
             raise
         etag = maker.etag()
         draft = _draft(upload, write, size, etag, chunk_size=self.chunk_bytes, chunks=tuple(chunks))
-        return ReceivedBody(draft, targets.names, spread.upload)
-
-    async def _wait_for_room(self, spread: ChunkFanOut) -> None:
-        await spread.wait_for_room(self.timeout, is_busy=self.budget.used > BUSY_BYTES)
+        return ReceivedBody(draft, targets.names, spread.upload, spread)
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
         """Return a chunk fan-out to `targets` with a new upload id."""
         replicas = list(map(self.view.replica, targets.names))
-        return ChunkFanOut(
-            write + self.rng.randbytes(TRY_BYTES), replicas, targets.needed, self.clock
-        )
+        upload = write + self.rng.randbytes(TRY_BYTES)
+        return ChunkFanOut(upload, replicas, targets.needed, self.clock, self.budget, self.timeout)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
         """Store a body on this node only, until `scope` exits."""
         here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
         received = await self.receive(upload, lambda: here, self.rng.randbytes(WRITE_BYTES))
         scope.callback(self.discard, received)
+        await received.wait_until_stored()
         return StagedBody(received)
 
     async def send_staged(
@@ -243,8 +247,8 @@ class BodyTransfer:
                     raise
                 spread.send(digest, data, room)
                 del data  # The next chunk may have to wait for this memory.
-                await self._wait_for_room(spread)
-            await spread.complete(self.timeout)
+                await spread.wait_for_window()
+            await spread.complete()
         except BaseException:
             spread.discard(draft.chunks)
             self.discard(msgspec.structs.replace(sent, keepers=[me]))
@@ -253,6 +257,9 @@ class BodyTransfer:
 
     def discard(self, received: ReceivedBody) -> None:
         """Delete the chunks of a body whose write has failed, unless a record refers to them."""
+        if received.transfer is not None and not received.transfer.is_complete:
+            received.transfer.discard(received.draft.chunks)
+            return
         for name in received.keepers if received.draft.chunks else ():
             free_chunks(self.view.replica(name), received.draft.chunks, received.upload, self.clock)
 
@@ -268,7 +275,8 @@ class BodyTransfer:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in stored.holders]
         source, spread = stored.origin or self.source(holders), self._fan_out(targets, write)
-        lease = ChunkLease(spread.upload.hex(), stored.chunks, source, holders, self.clock)
+        existing = stored.chunks[:-1] if stored.last_chunk else stored.chunks
+        lease = ChunkLease(spread.upload.hex(), existing, source, holders, self.clock)
         is_kept = False
 
         async def fetch(digest: bytes) -> bytes:
@@ -279,7 +287,9 @@ class BodyTransfer:
             return await source.fetch_whole(digest)
 
         try:
-            await spread.share(stored.chunks, fetch, self.budget, self.timeout)
+            if new := stored.last_chunk:
+                spread.send(stored.chunks[-1], new, self.budget.hold(len(new)))
+            await spread.share(existing, fetch)
         except BaseException:
             spread.discard(stored.chunks)
             raise

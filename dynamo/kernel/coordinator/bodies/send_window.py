@@ -1,0 +1,52 @@
+"""Flow control for the chunks of one upload to one replica.
+
+The window is the measured delivery rate times a delay that grows with the round-trip time. It thus
+fills a fast, long link, but does not queue so much on a slow one that requests would time out.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+
+import attrs
+
+from dynamo.kernel.interfaces import DISTANT_S
+
+GROUP_CHUNKS = 4
+"""Maximum chunks per request. This is also the initial window, and the step by which it changes."""
+
+NEARBY_CHUNKS_MAX = 16
+DISTANT_CHUNKS_MAX = 32
+"""Maximum window for a replica on the local network, and for a distant one."""
+
+ROUND_TRIPS = 16
+"""Round trips of data that a window may hold. A new connection needs about half as many for its
+handshakes and TCP slow start, and the window must grow in spite of that."""
+
+DELAY_MIN_S, DELAY_MAX_S = 0.2, 2.0
+"""Bounds on the time that a replica should need for a full window."""
+
+
+@attrs.define(eq=False)
+class SendWindow:
+    """The number of unacknowledged chunks that a replica has, and may have."""
+
+    round_trip_s: float
+    size: int = GROUP_CHUNKS
+    in_flight: int = 0
+    delivered: int = 0
+    """Total number of acknowledged chunks."""
+
+    @property
+    def is_distant(self) -> bool:
+        return self.round_trip_s > DISTANT_S
+
+    @property
+    def size_max(self) -> int:
+        return DISTANT_CHUNKS_MAX if self.is_distant else NEARBY_CHUNKS_MAX
+
+    def resize(self, chunks: int, seconds: float) -> None:
+        """Adapt the window to a replica that has acknowledged `chunks` within `seconds`."""
+        delay_s = min(max(ROUND_TRIPS * self.round_trip_s, DELAY_MIN_S), DELAY_MAX_S)
+        wanted = chunks * delay_s / seconds if seconds > 0 else self.size_max
+        self.size = min(GROUP_CHUNKS * max(ceil(wanted / GROUP_CHUNKS), 1), self.size_max)
