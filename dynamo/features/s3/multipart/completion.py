@@ -7,12 +7,13 @@ import hashlib
 import re
 from collections.abc import Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import chain, pairwise
+from typing import Any
 from xml.etree import ElementTree
 
 import attrs
 
-from dynamo.errors import NoSuchFile, PreconditionFailed
+from dynamo.errors import MissingChunks, NoSuchFile, PreconditionFailed
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, SIZES, claimed_checksums, joint_checksum
 from dynamo.features.s3.copying import checksum_elements
@@ -26,10 +27,14 @@ from dynamo.features.s3.multipart.pending import (
     PendingUpload,
     find_upload,
     no_such_upload,
-    store_for_upload,
 )
 from dynamo.features.s3.multipart.permissions import require_going_on
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, join_chunks, remove_upload
+from dynamo.features.s3.multipart.stored_parts import (
+    PARTS_MAX,
+    find_part_keys,
+    join_chunks,
+    remove_upload,
+)
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_document
@@ -37,15 +42,14 @@ from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
-from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.client_disconnects import to_the_end
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
-from dynamo.kernel.model.formats.upload_names import list_key
+from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
 from dynamo.rest.parameters import read_attempt
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import all_results, results_in_batches
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Minimum size of every part except the last."""
@@ -90,9 +94,11 @@ async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, s
 
     Return the object's version and version id.
     """
-    asked = read_parts(data)
+    asked, part_keys = read_parts(data), None
     try:
-        made, version_id = await _join_parts(store, call, asked)
+        written, part_keys = await _join_parts(store, call, asked)
+        assert written.version is not None
+        made, version_id = written.version, written.version_id
     except (S3Error, PreconditionFailed):
         # Another attempt may already have completed the upload.
         done = await _find_made_object(store, call)
@@ -101,16 +107,18 @@ async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, s
         made, version_id = done
     if made.etag != _joint_etag([each.etag for each in asked]):
         raise no_such_upload()
-    await remove_upload(store.coordinator, call.bucket, call.key, call.query["uploadId"])
+    await remove_upload(store.coordinator, call.bucket, call.key, call.query["uploadId"], part_keys)
     return made, version_id
 
 
 async def _join_parts(
     store: S3Store, call: S3Call, asked: list[_ListedPart]
-) -> tuple[Version, str]:
-    upload = await find_upload(store, call)
+) -> tuple[WriteResult, list[str]]:
+    """Validate the listed parts and write the object. Also return the keys left to delete."""
+    reads = chain([find_upload(store, call)], (_read_part(store, call, p.number) for p in asked))
+    found: list[Any] = await results_in_batches(reads)
+    upload, *stored = found
     require_customer_key(store, call, upload)
-    stored = await results_in_batches(_read_part(store, upload, each.number) for each in asked)
     parts = [
         _check_part(upload, each, part, is_last=each is asked[-1])
         for each, part in zip(asked, stored, strict=True)
@@ -119,9 +127,14 @@ async def _join_parts(
     algorithm, checksum = _joint_checksum(call, upload, listed)
     _check_size(call, sum(part.size for part in parts))
     meta = {CHECKSUM_MARK + algorithm: checksum}
-    written = await _make_object(store, call, upload, parts, listed, meta)
-    assert written.version is not None
-    return written.version, written.version_id
+    listing = find_part_keys(store.coordinator, upload.bucket, upload.key, upload.id)
+    try:
+        found = await all_results([_make_object(store, call, upload, parts, listed, meta), listing])
+    except MissingChunks:
+        await find_upload(store, call)  # Report a concurrent abort as NoSuchUpload.
+        raise
+    written, part_keys = found
+    return written, part_keys
 
 
 async def _make_object(
@@ -137,8 +150,6 @@ async def _make_object(
     meta.pop(CHECKSUM_META, None)
     # The part list is stored as the object's last chunk.
     data, meta[PARTS_META] = encode_parts(listed)
-    part_list = Upload(body=BufferedBody(data), in_chunks=True, is_plain=True, is_counted=True)
-    await store_for_upload(store, call, list_key(upload.key, upload.id), part_list)
     etag = _joint_etag([part.etag for part in parts])
     condition = read_condition(call)
     members = tuple(member.name for member in store.coordinator.view.ring.members)
@@ -204,9 +215,10 @@ def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
     return _ListedPart(int(number), (child_text(part, "ETag") or "").strip().strip('"'), checksums)
 
 
-async def _read_part(store: S3Store, upload: PendingUpload, number: int) -> Version | None:
+async def _read_part(store: S3Store, call: S3Call, number: int) -> Version | None:
+    key = part_key(call.key, call.query["uploadId"], number)
     try:
-        return (await store.find(upload.bucket, upload.part(number)))[1]
+        return (await store.find(call.bucket, key))[1]
     except NoSuchFile:
         return None
 

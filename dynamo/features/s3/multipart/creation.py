@@ -39,18 +39,20 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if chosen is not None:
         meta[CHECKSUM_META] = " ".join(chosen)
+    attempt = read_attempt(call.request)
+    may_be_retry = attempt is not None and not attempt.first
     upload = Upload(
         body=BufferedBody(b""),
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=meta,
         notes=read_notes(store, call, bucket),
         key=default_key(bucket) if key is None else key,
+        is_new_key=not may_be_retry,
     )
     begun_ms = store.coordinator.wall_ms()
-    attempt = read_attempt(call.request)
     unique = store.new_id() if attempt is None else attempt.write.hex()
     upload_id = make_upload_id(begun_ms, unique)
-    if attempt is not None and not attempt.first:
+    if may_be_retry:
         # All attempts of a request share the id's suffix.
         begun = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
         upload_id = next((each for each in begun if each.endswith(unique)), upload_id)

@@ -58,10 +58,6 @@ class ImportParts:
 
         `part_list` is the original object's part list, or empty if it was not a multipart upload.
         """
-        if part_list:
-            await target.receive(
-                Upload(body=BufferedBody(part_list), in_chunks=True, is_plain=True)
-            )
         members = tuple(member.name for member in self.coordinator.view.ring.members)
         body = join_chunks(parts, part_list, members)
         return await target.receive(Upload(body=body, in_chunks=True, is_plain=True))

@@ -84,12 +84,11 @@ def no_such_upload() -> S3Error:
 
 
 async def store_for_upload(
-    store: S3Store, call: S3Call, key: str, body: Upload, attempt: Attempt | None = None
+    store: S3Store, call: S3Call, key: str, body: Upload, attempt: Attempt | None
 ) -> Version:
-    """Store a part of the upload that a request names, or the list of its parts, under `key`.
+    """Store a part under `key`, then check that its upload still exists.
 
-    Raise `S3Error` if the upload ends meanwhile. What was stored is then deleted, because nothing
-    else would delete it. This also happens if the client has disconnected.
+    If not, delete the orphaned part and raise `S3Error`, even if the client has disconnected.
     """
 
     async def work() -> Version:

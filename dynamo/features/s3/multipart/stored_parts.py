@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
@@ -10,7 +12,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix, split_marker
 from dynamo.kernel.model.record import Version
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import all_results, results_in_batches
 
 PARTS_MAX = 10_000
 _PAGE_MAX = 1000
@@ -68,30 +70,41 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
         chunks=tuple(chunks),
         sizes=() if is_uniform else tuple(sizes),
         holders=holders,
+        last_chunk=part_list,
     )
 
 
-async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> None:
-    """Delete the parts of an upload and their list, and then the upload itself.
+async def remove_upload(
+    coordinator: Coordinator, bucket: str, key: str, upload_id: str, known: list[str] | None = None
+) -> None:
+    """Delete an upload, even if the client disconnects. `known` is a recent `find_part_keys`.
 
-    A part or a list may arrive meanwhile. The request that stores it looks for the upload again
-    afterwards. If the upload is gone, that request deletes what it has stored. So this function
-    only has to delete what came before. It goes on if the client leaves, because nobody would find
-    what is left.
+    The marker is deleted after the parts, so that an interrupted removal can be repeated. A second
+    pass deletes parts that arrived in between. Later ones are deleted by their own requests.
     """
+    find = partial(find_part_keys, coordinator, bucket, key, upload_id)
 
     async def work() -> None:
-        await _delete_all(coordinator, bucket, await _stored(coordinator, bucket, key, upload_id))
+        await _delete_all(coordinator, bucket, await find() if known is None else known)
         await _delete_all(coordinator, bucket, [marker(key, upload_id)])
-        await _delete_all(coordinator, bucket, await _stored(coordinator, bucket, key, upload_id))
+        await _delete_all(coordinator, bucket, await find())
 
     await to_the_end(work())
 
 
-async def _stored(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> list[str]:
-    """Return the keys under which the parts of an upload and their list may be stored."""
-    parts = await find_parts(coordinator, bucket, key, upload_id)
-    return [list_key(key, upload_id), *(part.key for part in parts)]
+async def find_part_keys(
+    coordinator: Coordinator, bucket: str, key: str, upload_id: str
+) -> list[str]:
+    """Return the keys of an upload's parts, and of its part list if an older release stored one."""
+
+    async def parts() -> list[str]:
+        return [part.key for part in await find_parts(coordinator, bucket, key, upload_id)]
+
+    async def part_list() -> list[str]:
+        found = await coordinator.get(bucket, list_key(key, upload_id), options=STRICT)
+        return [found.key] if found.record.siblings() else []
+
+    return [each for keys in await all_results([parts(), part_list()]) for each in keys]
 
 
 async def _delete_all(coordinator: Coordinator, bucket: str, keys: list[str]) -> None:
