@@ -74,11 +74,6 @@ class MemoryLease:
         self._budget = budget
         self._size = size
 
-    @property
-    def is_wanted(self) -> bool:
-        """True while streams wait for memory of the same budget."""
-        return self._budget.streams_waiting > 0
-
     def __enter__(self) -> None:
         """Hold the lease for the duration of a `with` block."""
 
