@@ -1,4 +1,4 @@
-"""The errors that several parts of this package use, grouped by who can do something about them.
+"""The shared exception hierarchy, grouped by the party at fault.
 
     DynamoError
     ├── CallersFault    the request is wrong, and sending it again does not help
@@ -7,7 +7,7 @@
     └── StorageFault    this node's disk failed
 
 An error that only one part or feature raises is defined there, as a subclass of one of these.
-Each class has its own code and status, so no table lists them. `str(error)` is the text for people.
+Each class has its own code and status, so no table lists them. `str(error)` is the error message.
 
 `dynamo.kernel.wire.error_codec` names the few errors that a node can act on when a peer sends them.
 Any other arrives as `PeerBroke`.
@@ -20,13 +20,13 @@ class DynamoError(Exception):
     """The base class of all errors that this package raises on purpose."""
 
     code = "internal"
-    """The word that clients can rely on."""
+    """The stable error code in API responses."""
 
     http_status: int | None = None
     """None for an error that must never reach a client. If it does, it counts as a bug."""
 
     http_headers: tuple[tuple[bytes, bytes], ...] = ()
-    """Headers that the answer with this error has in all APIs."""
+    """Headers that every API adds to the error response."""
 
 
 class CallersFault(DynamoError):
@@ -44,10 +44,9 @@ class BadRequest(CallersFault):
 
 
 class ClientLeft(BadRequest):
-    """A change whose client has gone.
+    """The client disconnected before its write was applied.
 
-    The client would not learn of the change, and may have sent a newer one through another node
-    since.
+    The write is dropped, because the client may since have sent a newer one through another node.
     """
 
     def __init__(self) -> None:
@@ -87,7 +86,7 @@ class NoSuchFile(CallersFault):
 
 
 class NoSuchVersion(CallersFault):
-    """The id of a version that an existing file does not have."""
+    """The file exists, but the requested version does not."""
 
     code = "no_such_version"
     http_status = 404
@@ -103,7 +102,7 @@ class BucketExists(CallersFault):
 
 
 class TooManyBuckets(CallersFault):
-    """A new bucket although there are as many as the setting `limits.NAME` allows.
+    """Creating a bucket would exceed the setting `limits.NAME`.
 
     `whose` begins the message, such as "The cluster has".
     """
@@ -118,9 +117,9 @@ class TooManyBuckets(CallersFault):
 
 
 class SettingsFull(CallersFault):
-    """A new bucket, right or setting of a bucket for which the nodes have no memory left.
+    """A new bucket, grant or bucket setting would exceed `limits.settings_bytes`.
 
-    `whose` says which buckets take too much, such as "of the cluster".
+    `whose` qualifies the buckets in the message, such as "of the cluster".
     """
 
     code = "settings_full"
@@ -151,7 +150,7 @@ class PreconditionFailed(CallersFault):
 
 
 class Replaced(CallersFault):
-    """A repeated request that was carried out before and whose result was replaced since."""
+    """A retried request had already succeeded, and its result has since been overwritten."""
 
     code = "replaced"
     http_status = 409
@@ -172,7 +171,7 @@ class NoSuchMember(CallersFault):
 
 
 class Refused(CallersFault):
-    """A change of the ring that is not possible now. `code` says why, the text also what to do."""
+    """An operation, such as a ring change, that conflicts with the cluster's current state."""
 
     http_status = 409
 
@@ -192,7 +191,7 @@ class TooLarge(CallersFault):
 
 
 class TooManyVersions(CallersFault):
-    """A write that would add a version to a file with `count` concurrent versions."""
+    """A write would add a sibling to a file that already has too many."""
 
     code = "too_many_versions"
     http_status = 409
@@ -206,26 +205,26 @@ class TooManyVersions(CallersFault):
 
 
 class NotOffered(CallersFault):
-    """A valid request for something that this store does not do."""
+    """A valid request for an unsupported feature."""
 
     code = "not_implemented"
     http_status = 501
 
 
 class Unavailable(DynamoError):
-    """An operation that the cluster cannot do now, but perhaps later."""
+    """A temporary failure. A retry may succeed."""
 
     http_status = 503
 
 
 class QuorumNotMet(Unavailable):
-    """An operation that too few replicas answered in time."""
+    """Too few replicas responded in time."""
 
     code = "quorum_not_met"
 
     def __init__(self, operation: str, answered: int, needed: int, why: str = "") -> None:
         tail = f" ({why})" if why else ""
-        # Without an answer, it may be that none was asked, because too few nodes are up.
+        # With too few nodes up, no request may have been sent at all.
         got = f"only {answered} answered in time" if answered else "too few are available"
         replicas = "1 replica" if needed == 1 else f"{needed} replicas"
         super().__init__(f"The {operation} needs {replicas}, but {got}{tail}.")
@@ -233,7 +232,7 @@ class QuorumNotMet(Unavailable):
 
 
 class Overloaded(Unavailable):
-    """A request that found a queue or a budget full, which `queue` names."""
+    """The queue or budget named by `queue` is full."""
 
     code = "overloaded"
 
@@ -243,7 +242,7 @@ class Overloaded(Unavailable):
 
 
 class NotReady(Unavailable):
-    """A request to a node that has not joined its cluster yet, or that cannot serve now."""
+    """The node has not joined its cluster yet, or temporarily cannot serve requests."""
 
     code = "not_ready"
 
@@ -260,10 +259,7 @@ class PeerFault(DynamoError):
 
 
 class PeerUnreachable(PeerFault):
-    """A request that a peer did not answer.
-
-    `sent` is False only if the peer certainly never received the request.
-    """
+    """A peer did not respond. `sent` is False only if it certainly never received the request."""
 
     code = "peer_unreachable"
 
@@ -273,22 +269,19 @@ class PeerUnreachable(PeerFault):
 
 
 class PeerBroke(PeerFault):
-    """An answer that breaks the protocol between nodes."""
+    """A peer's response violates the protocol."""
 
     code = "peer_broke_protocol"
 
 
 class PeerRefused(PeerBroke):
-    """An operation that a peer does not know, or that is larger than it accepts.
-
-    Sending it again does not help.
-    """
+    """A peer rejected an operation as unknown or too large. Retrying does not help."""
 
     code = "peer_refused"
 
 
 class StorageFault(DynamoError):
-    """An operation that this node's disk could not do."""
+    """A local disk operation failed."""
 
     code = "storage_fault"
     http_status = 500

@@ -1,16 +1,12 @@
-"""Logging: loggers for all modules, the formats of a line, and the file or stream it goes to.
+"""Logging: loggers, text and JSON formats, and log outputs.
 
-A module gets its logger with `log = make_logger()`. `dynamo.tap` calls `observer` once to choose
-the format and the output.
+Modules call `make_logger()`. `dynamo.tap` calls `observer` once to choose format and output.
 
-- In text format, each event is one line: time (UTC), level, message. Control characters are
-  escaped, so that a client cannot forge a line. A traceback follows, indented. So do commands that
-  the reader can copy, which an event has in its field `commands`.
-- In JSON format, each event is one object on a line.
+Each event is one line. The text format escapes control characters to prevent log injection, and
+appends the event's `commands` and traceback as indented lines.
 
-An error in the log must never stop the node. If a line cannot be written, it is left out. The next
-line that can be written says how many are missing. `write_error()` returns the reason, for
-`GET /v1/problems`.
+A logging error never stops the node. Unwritable lines are dropped and counted in the next line that
+succeeds. `write_error()` returns the cause for `GET /v1/problems`.
 """
 
 from __future__ import annotations
@@ -45,19 +41,19 @@ from twisted.logger import (
 from twisted.python.failure import Failure
 
 ROTATE_BYTES = 10_000_000
-"""Size at which a new log file begins."""
+"""The size at which the log file is rotated."""
 
 ROTATED_FILES_MAX = 9
-"""Old log files that are kept."""
+"""The number of rotated files kept."""
 
 _fault = _relay_fault = ""
 _is_private = False
 
 
 def is_private() -> bool:
-    """Return True if the log goes to a terminal, or to a file that only this user can read.
+    """Return True if the log goes to a terminal or an owner-only file.
 
-    No other log gets a secret. Others read the journal of systemd, and a pipe may lead anywhere.
+    Only then may secrets be logged: others read the systemd journal, and a pipe may lead anywhere.
     """
     return _is_private
 
@@ -68,7 +64,7 @@ def write_error() -> str:
 
 
 def note_relay_error(why: str) -> None:
-    """Note why the process that gets this log cannot write it, or "" if it can."""
+    """Record the write error of the supervisor that relays this log. "" clears it."""
     global _relay_fault
     _relay_fault = why
 
@@ -83,7 +79,7 @@ class LogOutput(io.TextIOBase):
         self._lock = threading.RLock()  # `write` holds it while `_prepare` calls `reopen`.
 
     def write(self, text: str) -> int:
-        """Write a line, or leave it out and count it if that fails."""
+        """Write a line. On failure, drop and count it."""
         global _fault
         data = text.encode("utf-8", "backslashreplace")
         with self._lock:
@@ -107,12 +103,12 @@ class LogOutput(io.TextIOBase):
         return os.isatty(self._handle) or (stat.S_ISREG(found.st_mode) and is_own)
 
     def _prepare(self, size: int) -> None:
-        """Make room for a line of `size` bytes. Subclasses may rotate the file here."""
+        """Called before writing `size` bytes. Subclasses may rotate the file here."""
 
     def _failed(self, error: OSError) -> None:
         if error.errno in (errno.EPIPE, errno.EIO):
-            # The pipe or the terminal is closed for good, so later lines go to /dev/null. Python
-            # also flushes this descriptor when it exits, and that must not fail either.
+            # The pipe or terminal is permanently closed. Redirect to /dev/null, so that later
+            # writes and Python's flush at exit succeed.
             nowhere = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
             os.dup2(nowhere, self._handle)
             os.close(nowhere)
@@ -154,14 +150,13 @@ class LogFile(LogOutput):
             self._handle = handle
 
     def rotate(self) -> None:
-        """Begin a new file and keep the old one as `path.1`. If the file was moved already, only
-        begin a new one."""
+        """Rename the file to `path.1`, unless it was already moved, and open a new one."""
         with self._lock:
             # The processes of a host share the audit log. Closing the file ends this lock.
             try:
                 fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                return  # Another process rotates the file just now.
+                return  # Another process is rotating the file.
             except OSError:
                 pass  # This file system has no locks.
             if self._is_ours() and os.fstat(self._handle).st_size:
@@ -172,7 +167,6 @@ class LogFile(LogOutput):
             self.reopen()
 
     def close(self) -> None:
-        """Close the file."""
         if not self.closed:
             os.close(self._handle)
         super().close()
@@ -184,7 +178,7 @@ class LogFile(LogOutput):
             self.rotate()
 
     def _failed(self, error: OSError) -> None:
-        """Keep the file, because there may be room for the next line."""
+        """Keep the file open, because the next write may succeed."""
 
     def _is_ours(self) -> bool:
         """Return whether the open file is still the one at `path`."""
@@ -209,25 +203,23 @@ wrapper would name all loggers after this module."""
 
 
 class FaultLog:
-    """Logs why something fails that is tried again and again: once for each reason.
+    """Logs the failures of a retried operation, suppressing repeats of the same error.
 
-    `text` is the line of `logger`, with the field `why`.
+    `text` is the log format string, with a `why` field.
     """
 
     def __init__(self, logger: Any, text: str) -> None:
         self._logger, self._text = logger, text
         self.why = ""
-        """The reason why the last try failed, or "" if it did not."""
+        """The error of the last attempt, or "" if it succeeded."""
 
     def failed(self, failure: Failure) -> None:
-        """Note that a try has failed."""
         why = failure.getErrorMessage()
         if why != self.why:
             self._logger.error(self._text, why=why)
         self.why = why
 
     def succeeded(self) -> None:
-        """Note that a try has succeeded."""
         self.why = ""
 
 
@@ -240,7 +232,7 @@ _OF_TWISTED = re.compile(
     r"reactor class: |\S+ starting on \S+$|\(\S+ Port \S+ Closed\)$"
     r"|Main loop terminated|Server Shut Down"
 )
-"""Lines that Twisted writes at each start and end, and that tell an operator nothing."""
+"""Twisted's routine startup and shutdown messages."""
 
 _LEGACY_KEYS = frozenset({"format", "isError", "message", "system", "time", "why", "failure"})
 """Fields that Twisted adds to an event for its old logging system."""
@@ -255,7 +247,6 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))} |
 
 
 def level() -> str:
-    """Return the level that `set_level` has set."""
     return str(vars(txaio)["get_global_log_level"]())
 
 
@@ -287,7 +278,7 @@ def observer(out: IO[Any] | TextIOBase, format: Format, level: str) -> ILogObser
 
 
 def _without_routine(event: LogEvent) -> Any:
-    """Reject Twisted's lines about each start and end."""
+    """Filter out Twisted's routine startup and shutdown messages."""
     of_twisted = str(event.get("log_namespace", "")).startswith(("log_legacy", "twisted."))
     if of_twisted and not event.get("isError") and _OF_TWISTED.match(formatEvent(event)):
         return PredicateResult.no

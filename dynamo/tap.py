@@ -55,14 +55,14 @@ if TYPE_CHECKING:
     from dynamo.node import Node
 
 PORTS_FREE_S = 2.0
-"""Seconds for which a host waits for its ports. After `kill -9` of a supervisor, its processes end
-a moment later, or when their writes to the disk have."""
+"""How long a host waits for its ports. After `kill -9` of a supervisor, its processes exit only
+once their disk writes have finished."""
 
 SUPERVISED = "_DYNAMO_SUPERVISED"
-"""The variable by which a node tells its next process that the ring has further members of it."""
+"""The environment variable that makes a restarted node run under a supervisor."""
 
 TWISTD_PIDFILE = "twistd.pid"
-"""The default name of twistd's pid file. Nodes that run in the same folder would share it."""
+"""twistd's default pid file, which nodes in the same directory would share."""
 
 
 class Options(usage.Options):
@@ -90,7 +90,7 @@ class Options(usage.Options):
     compData = usage.Completions(optActions={"conf": usage.CompleteFiles("*.yaml")})
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
-        """Exit with one line for a mistake. twistd would print all its options and plugins."""
+        """Print a one-line usage error instead of twistd's full list of options and plugins."""
         try:
             super().parseOptions(options)
         except usage.UsageError as error:
@@ -100,8 +100,8 @@ class Options(usage.Options):
             ) from None
 
     def postOptions(self) -> None:
-        """Exit with a message if --conf is missing. Write no pid file for a node in the foreground,
-        because a second node in the same folder could not start then."""
+        """Require --conf. In the foreground, disable the default pid file, which would block a
+        second node in the same directory."""
         if not self["conf"] and os.environ.get(variable_of("listen.api")):
             self["conf"] = NO_FILE
         if not self["conf"]:
@@ -150,7 +150,7 @@ class NodeService(MultiService):
             super().startService()
         except SystemExit as refused:
             _tell_starter(self._twistd, str(refused))
-            # The node has logged the reason. With a text, the exception would log it once more.
+            # The node has already logged the reason, so exit without a message.
             raise SystemExit(1) from None
         self._manager.start()
         freeze_objects()
@@ -158,16 +158,16 @@ class NodeService(MultiService):
     def stopService(self) -> Any:
         self._restarter.is_wanted = False
         self._manager.stop()
-        # A node that is about to start again is stopping already. `restart` ends the process then.
+        # During a restart the node is already stopping, and `restart` ends the process.
         return super().stopService() if self._stopping is None else Deferred()
 
     def restart(self, clock: Any, why: str) -> None:
-        """Stop the node and start it again, because its store is damaged."""
+        """Restart the node because its store is corrupt."""
         again = partial(self._restarter.restart, f"The store is damaged: {why}.")
         self._stop_and(again, clock, RESTART_S)
 
     def heed_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
-        """Start the node again when `dynamo expand` asks. It has `stop_s` seconds to stop."""
+        """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
 
         def again() -> None:
             _remove_pid_file(self._twistd)
@@ -182,12 +182,12 @@ class NodeService(MultiService):
                 time.sleep(restart_request.LOOK_S)
             reactor.callFromThread(requested)
 
-        # In a thread of its own, a look neither wakes the reactor nor lets it wait for the disk.
+        # Polling in a thread neither wakes the reactor nor blocks it on the disk.
         thread = threading.Thread(target=watch, name="restart", daemon=True)
         reactor.callLater(restart_request.LOOK_S, thread.start)
 
     def _stop_and(self, again: Callable[[], object], clock: Any, seconds: float) -> None:
-        """Call `again` when the node has stopped, but after so many seconds at the latest."""
+        """Stop the node and call `again`, after `seconds` at the latest."""
         if self.running and self._stopping is None:
             clock.callLater(seconds, again)
             self._stopping = maybeDeferred(self._node.stopService).addBoth(lambda _: again())
@@ -197,10 +197,10 @@ class HostService(NodeService):
     """The service of a node with several processes. It contains their supervisor."""
 
     _starter: int | None = None
-    """The pipe to the command that has started this daemon, while that waits for an answer."""
+    """twistd's status pipe to the parent command, until the startup result is sent."""
 
     def startService(self) -> None:
-        # twistd would tell the command of a success when this returns. The processes take longer.
+        # Take over the pipe, or twistd would report success before the processes have started.
         self._starter = self._twistd.pop("statusPipe", None)
         self._heed()
         MultiService.startService(self)
@@ -240,7 +240,7 @@ def makeService(options: Options) -> IService:
     try:
         check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
-        # After the count was lowered to 1, further members still have to hand over their data.
+        # After `node.processes` is lowered to 1, the extra members must still hand off their data.
         has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
         has_disks = config.node.disks or os.path.exists(config.node.data_dir / LIST)
         is_host = config.node.processes > 1 or has_further or has_disks
@@ -281,7 +281,7 @@ def _log_path(twistd: Mapping[str, Any]) -> str:
 
 
 def _check_ports(config: Config, path: str, patience_s: float) -> Config:
-    """Return what `check_usable` does. Try again for so many seconds before it raises."""
+    """Call `check_usable`, retrying for up to `patience_s` seconds."""
     until = time.monotonic() + patience_s
     while time.monotonic() < until:
         with suppress(ConfigError):
@@ -296,7 +296,7 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
 
     def prepare_restart() -> None:
         note_suspicion(config.node.data_dir)
-        _remove_pid_file(twistd)  # twistd does not start while it names a running process.
+        _remove_pid_file(twistd)  # twistd does not start if the recorded pid is running.
 
     def damaged(why: str) -> None:
         node.is_damaged = True
@@ -319,10 +319,10 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
 
 
 def _heed_further_members(node: Node) -> None:
-    """Start again with a supervisor if the ring has members of this node that have no directory.
+    """Restart under a supervisor if the ring has members of this host that lack a data directory.
 
-    That happens if a node with several processes gets a new disk and the setting 1. The members
-    have to run in order to leave.
+    This happens when a multi-process node gets a new disk and `node.processes: 1`. The extra
+    members must run in order to leave the ring.
     """
     view = node.kernel.cluster.view
 
@@ -394,14 +394,13 @@ def _remove_pid_file(twistd: Mapping[str, Any]) -> None:
 
 
 def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
-    """Tell the command that started this daemon why the daemon ends.
+    """Report a startup failure to the command that launched this daemon.
 
-    twistd only does this for ordinary exceptions, not for `SystemExit`. Without an answer the
-    command would wait for ever.
+    twistd does not do so for `SystemExit`, and the command would wait forever.
     """
     pipe = twistd.get("statusPipe")
     if pipe is not None:
-        # The command ends at the answer. Whoever called it must not find a pid file then.
+        # Remove the pid file first, because the command exits as soon as it reads the status.
         _remove_pid_file(twistd)
         os.write(pipe, f"1 {why}".encode("ascii", "backslashreplace")[:100])
 

@@ -1,7 +1,6 @@
-"""The command `dynamo`, with which people use a cluster and look after it.
+"""The `dynamo` command line, an ordinary HTTP client of the cluster.
 
-It talks to the nodes over HTTP, as any client does. Each verb, such as `dynamo status`, is a module
-in `dynamo.cli.commands`, and is imported only when it is used. So the command starts quickly.
+Subcommands are listed in `root` and imported lazily, which keeps startup fast.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ import time
 from typing import NoReturn
 
 CLEANUP_S = 5.0
-"""After a signal, others are ignored for so many seconds, in which the verb removes its temporary
-files. If a terminal is closed, the kernel and the shell both send HUP."""
+"""Further signals are ignored for this long after the first, so that temporary files can be
+removed. Closing a terminal sends SIGHUP twice: from the kernel and from the shell."""
 
 _PLAIN_SIGNS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
-"""Signs of ASCII, one for each sign, so that the columns of tables stay in line."""
+"""One-character ASCII replacements, which keep table columns aligned."""
 
 
 def main() -> None:
@@ -33,7 +32,7 @@ def main() -> None:
 
 
 def _heed_signals() -> None:
-    """Let a signal raise an exception, unless this process was started with the signal ignored."""
+    """Turn SIGINT, SIGTERM and SIGHUP into exceptions, unless they were ignored at startup."""
     ended_at = float("-inf")
 
     def end(number: int, _: object) -> None:
@@ -52,8 +51,7 @@ def _heed_signals() -> None:
 
 
 def _end_by_interrupt() -> NoReturn:
-    """End like a program without a handler. A shell ends a loop only if SIGINT has ended the
-    program in it."""
+    """Die from SIGINT itself. A shell aborts a loop only if that signal killed its child."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     os.kill(os.getpid(), signal.SIGINT)
     sys.exit(128 + signal.SIGINT)
@@ -100,13 +98,13 @@ def _run() -> None:
             stream.write(text)
             stream.flush()
         except OSError:
-            # Python would try to write the rest at its end.
+            # Otherwise Python would try to flush the stream again at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
     sys.exit(status)
 
 
 def _describe(error: OSError) -> str:
-    """Return the sentence for an error of this machine that no verb has expected."""
+    """Return the message for a local OS error that no subcommand handled."""
     if error.filename:
         return f"{error.filename!r} cannot be used: {error.strerror}."
     if error.errno == errno.ENOENT:

@@ -1,4 +1,4 @@
-"""Sentences about the room of a cluster, from the answer of `GET /v1/room`."""
+"""Formats the response of `GET /v1/room` as the capacity summary of `dynamo status`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from dynamo.text.phrases import names, size, spoken_count
 BUCKETS_MAX = 3
 DAY_S = 86400
 FAR_S = 5 * 365 * DAY_S
-"""No forecast is worth anything beyond this time."""
+"""Forecasts beyond this horizon are not shown as a time."""
 
 
 def room_sentences(room: Mapping[str, Any]) -> Iterator[str]:
-    """Yield lines on what is used and free, on the largest buckets, and on the growth."""
+    """Yield lines on used and free space, the largest buckets, and growth."""
     if room["used"] is None or room["fits"] is None:
         return
     disks, copies = room["disks"], room["copies"]

@@ -1,7 +1,7 @@
-"""Descriptions of a cluster's health, in the form in which people read them.
+"""Collects and describes cluster health for `dynamo status`, `doctor` and `wait`.
 
-The functions take members and problems as dictionaries, as `GET /v1/cluster` and `GET /v1/problems`
-have them. A field may be missing if the node runs an older release.
+Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/problems`. Older
+releases omit some fields.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dynamo.text.phrases import epoch, names, printable, span, spoken_count
 Json = Mapping[str, Any]
 
 ASKED_MAX = 64
-"""Members that are asked for their own problems, at most."""
+"""The maximum number of members queried for their local problems."""
 ASKED_AT_ONCE = 8
 MEMBER_ANSWER_S = 2.0
 
@@ -30,24 +30,24 @@ _DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is 
 _RANKS = {"bad": 0, "warn": 1}
 
 DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing"}
-"""The state of a node whose only disk has one of these problems."""
+"""State labels by problem code, for a node whose only disk is faulty."""
 
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
-"""The state of a node that has a problem with this code."""
+"""State labels by problem code, for a slow node."""
 
 REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
 _SURVEYED = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", "partitions_unreadable")
-"""Problems that the first node has just established for the whole cluster."""
+"""Cluster-wide problems, which are taken only from the first node queried."""
 
 _CAUSES = {"node_away": 0, "disk_away": 0, **dict.fromkeys(SLOW_STATES, 1)}
-"""Problems that cause most others, in the order in which they are told."""
+"""The sort rank of root-cause problems, which are listed before their effects."""
 
 
 def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[Json]:
-    """Return the problems of a cluster, the worst first. `cluster` has its members.
+    """Return the cluster's problems, worst first.
 
-    A node knows its own disk and tasks, and who is away. So one node is asked for everything, and
-    the others only for what concerns themselves.
+    Only a node itself knows the state of its disk and tasks. So one node is queried for all
+    problems, and the others for their local ones.
     """
     answer = client.ask("GET", "/v1/problems", accept=(404,))
     found: list[Json] = (
@@ -69,7 +69,7 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
             pinned = session.client_of(member["api"], MEMBER_ANSWER_S)
             problems = pinned.ask("GET", "/v1/problems", {"scope": "node"}).json()["problems"]
         except Failure:
-            return  # Its address may be out of reach from here.
+            return  # The member may be unreachable from this machine only.
         problems = [p for p in problems if not (has_survey and p["code"] in _SURVEYED)]
         own[member["name"]] = [p for p in problems if p["about"] not in members - {member["name"]}]
 
@@ -82,7 +82,7 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
 
 
 def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
-    """Yield the problems that can be seen from outside a node whose release does not tell any."""
+    """Infer problems from membership and readiness, for releases without `/v1/problems`."""
     node, members = cluster["node"], [m for m in cluster["members"] if belongs(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
         yield _problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
@@ -112,28 +112,28 @@ def why_not_ready(client: NodeClient) -> str:
     except ConnectionRefusedError:
         return "It is not running."  # The other members may need seconds to notice.
     except (OSError, HTTPException):
-        return ""  # Its address may be out of reach from here, while the other members see it.
+        return ""  # The node may be unreachable from this machine only.
     return client.failure(answer).message if answer.status == 503 else ""
 
 
 def tells_no_problems(node: str) -> str:
-    """Return the sentence for a node without `/v1/problems`."""
+    """Return the message for a node whose release lacks `/v1/problems`."""
     return f"{node} runs an older release, which does not report its problems, such as a full disk."
 
 
 def exit_status(problems: Iterable[Json]) -> int:
-    """Return the exit status for a list of problems: 0 if all is well."""
+    """Return the exit status for the worst problem, or 0 if the cluster is healthy."""
     return max((_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
 
 
 def away_since(problems: Iterable[Json]) -> dict[str, float]:
-    """Return since when each member has been away, in seconds since the epoch."""
+    """Return the Unix time at which each down member went down."""
     found = {p["about"]: epoch(p.get("since")) for p in problems if p["code"] == "node_away"}
     return {name: since for name, since in found.items() if since is not None}
 
 
 def state_of(member: Json, away_s: float | None = None) -> str:
-    """Return the state of a member in a few words. `away_s` says how long it has been away."""
+    """Return a member's state label. `away_s` is its downtime in seconds."""
     liveness, refill = member["liveness"], member.get("refill")
     if liveness in ("dead", "left"):
         word = "down" if liveness == "dead" else "stopped"
@@ -150,7 +150,7 @@ def state_of(member: Json, away_s: float | None = None) -> str:
 
 
 def processes_of(member: Json) -> list[Json]:
-    """Return the processes of a node. A node with only one lists none, and stands for it."""
+    """Return a node's processes. A single-process node is returned as its own process."""
     return [process for process in member.get("processes") or (member,) if belongs(process)]
 
 
@@ -159,7 +159,7 @@ def _joins(process: Json) -> bool:
 
 
 def _missing_processes(member: Json) -> list[str]:
-    """Return the processes that are away, except those of disks, which are named as such."""
+    """Return the processes that are down, except disk processes, which are reported as disks."""
     disks = {disk["name"] for disk in member.get("disks", ())}
     return [
         process["name"]
@@ -174,21 +174,21 @@ def belongs(member: Json) -> bool:
 
 
 def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
-    """Return the state of the cluster, and what it waits for, or "" if all is well.
+    """Return the `/v1/cluster` response, and the reason to keep waiting ("" if healthy).
 
-    `delivered` has the processes that have had no hints since all members were there. In a busy
-    cluster there are always some new hints, because an answer was late. Nobody needs to wait for
-    them. Raise `Failure` if all work is done and files are lost.
+    `delivered` accumulates the processes that have drained their hints since all members came up.
+    Their later hints are ignored, because late responses in a busy cluster always create some.
+    Raise `Failure` if all work is done and files are lost.
     """
     try:
-        # A new client does not insist if no node answers.
+        # A new client fails fast if no node responds.
         answer = session.client().cluster()
         cluster = answer.json()
     except Unreachable as failure:
         return None, f"{failure.summary} It may still be starting."
     except Failure as failure:
         if failure.exit_code == NOT_ALLOWED:
-            raise  # Time does not change that.
+            raise  # Waiting cannot fix an authorization error.
         return None, failure.message
     processes = [process for member in cluster["members"] for process in processes_of(member)]
     if any(process["liveness"] != "alive" for process in processes):
@@ -225,10 +225,9 @@ def ask_redundancy(client: NodeClient) -> Json | None:
 
 
 def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
-    """Return what is still to be done before another node may be restarted, as sentences.
+    """List the reasons why it is not yet safe to restart another node.
 
-    This is empty if all members are there, no hints are left and the ring does not change. The
-    hints of the processes in `delivered` do not count.
+    Hints held by the processes in `delivered` are ignored.
     """
     members = [member for member in cluster["members"] if belongs(member)]
     away = [member["name"] for member in members if member["liveness"] != "alive"]
@@ -265,7 +264,7 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
 
 
 def change_text(change: Json) -> str:
-    """Return a sentence on a change of the ring in progress."""
+    """Describe a ring change in progress."""
     joining, leaving = change.get("joining") or (), change.get("leaving") or ()
     who = [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
     who += [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []

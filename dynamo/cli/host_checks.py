@@ -16,11 +16,10 @@ if TYPE_CHECKING:
     from dynamo.config import Config
 
 CLOCK_S = 2.0
-"""Smallest difference between two clocks that is reported. The time in an answer has whole seconds,
-so a smaller difference may come from rounding."""
+"""The smallest clock skew that is reported. The Date header has one-second resolution."""
 
 SPACE_MIN = 0.05
-"""Part of a disk that should be free."""
+"""The fraction of a disk that should be free."""
 
 CONNECT_S = 1.0
 
@@ -29,7 +28,7 @@ class Finding(NamedTuple):
     """The result of one check."""
 
     severity: str
-    """`ok`, or that of a problem: `note`, `warn` or `bad`."""
+    """`ok`, `note`, `warn` or `bad`."""
 
     says: str
     advice: str = ""
@@ -37,7 +36,7 @@ class Finding(NamedTuple):
 
 
 def check_clock(node: str, ahead_s: float) -> Finding:
-    """Report if the clock of this machine is `ahead_s` seconds ahead of that of a node."""
+    """Assess the clock skew, given that the local clock is `ahead_s` seconds ahead of `node`."""
     if abs(ahead_s) < CLOCK_S:
         return Finding("ok", f"The clock agrees with {printable(node)}.")
     word = "ahead of" if ahead_s > 0 else "behind"
@@ -50,7 +49,7 @@ def check_clock(node: str, ahead_s: float) -> Finding:
 
 def check_configuration(session: Session, path: str) -> Iterator[Finding]:
     """Check a node's configuration file, and the ports, the disk and the seeds that it names."""
-    # These need packages that take long to import.
+    # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError, load
     from dynamo.config.machine_check import check_usable
 
@@ -73,12 +72,11 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
 
 
 def _is_running(session: Session, config: Config) -> bool:
-    """Return True if the node of this configuration answers."""
     try:
         answer = session.client_of(str(config.listen.api), CONNECT_S).look("/healthz")
     except (OSError, HTTPException):
         return False
-    # A node with access keys does not tell its name to everybody.
+    # A node that requires access keys hides its name from unauthenticated clients.
     return answer.status == 200 and answer.json().get("node") in (None, config.node.name)
 
 

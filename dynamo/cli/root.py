@@ -1,4 +1,4 @@
-"""The root of the command line: its verbs in sections, and the options in front of the verb."""
+"""The root command: global options and the table of subcommands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SECTIONS = {
     "Nodes": ("init", "start", "invite", "expand", "ring", "disk", "scrub", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
-"""The verbs by section. The verb `ls` is `dynamo.cli.commands.ls.command`."""
+"""The subcommands by help section. By default, `ls` is `dynamo.cli.commands.ls.command`."""
 
 SETUP = ("init", "start", "invite", "expand", "unit", "demo")
 MODULES = {
@@ -41,11 +41,11 @@ MODULES = {
     "versions": "dynamo.features.versioning.command",
     "webhook": "dynamo.features.webhooks.command",
 }
-"""The modules of the verbs that are not in `dynamo.cli.commands`."""
+"""The modules of the subcommands that are not in `dynamo.cli.commands`."""
 
 
 class VerbGroup(click.Group):
-    """A group that imports a verb only when it is needed."""
+    """A click group that imports its subcommands lazily."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [name for names in SECTIONS.values() for name in names]

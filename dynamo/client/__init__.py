@@ -2,7 +2,7 @@
 
     library, results            `Client`, and what it returns and raises
     node_client, node_list      HTTP requests, with retries and failover
-    download, upload, places    streaming, names and listings
+    download, upload, paths     streaming, names and listings
     login, failure              credentials and errors
 
 The other modules serve only the command line: its options, terminal and shell completion.

@@ -1,4 +1,4 @@
-"""Names that other programs give to verbs of this command."""
+"""Subcommand aliases and suggestions for users of other S3 tools."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import click
 
 _SAME = {"create": "make", "list": "ls", "revoke": "rm", "delete": "rm"}
-"""Other names of verbs in a group. They work as well."""
+"""Aliases accepted within a command group."""
 
 _SIMILAR = {
     "delete": "rm",
@@ -18,18 +18,18 @@ _SIMILAR = {
     "rb": "bucket rm",
     "sync": "cp",
 }
-"""Verbs of other S3 commands, with those of this one that come closest."""
+"""Subcommands of other S3 tools, and the closest equivalent to suggest."""
 
 
 class GroupWithOtherNames(click.Group):
-    """A group whose verbs also go by the names that other programs use."""
+    """A click group that also accepts aliases, such as `create` for `make`."""
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         return super().get_command(ctx, _SAME.get(name, name))
 
 
 def no_such_verb(name: str, known: Iterable[str]) -> str:
-    """Return what to say to a user who asked for a verb that does not exist."""
+    """Return the error message for an unknown subcommand, with a suggestion."""
     from difflib import get_close_matches
 
     close = _SIMILAR.get(name) or next(iter(get_close_matches(name, known, 1)), "")

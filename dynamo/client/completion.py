@@ -1,7 +1,7 @@
-"""Names from the cluster for the shell's completion of a command line.
+"""Shell completion of node, bucket and file names.
 
-A shell waits for them, so the cluster has little time to answer. Names that a shell could take for
-more than a name are left out, because anybody can choose the name of a file.
+Requests have a short timeout because the shell blocks on them. Names with shell metacharacters are
+omitted, because file names are untrusted.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[st
 
 
 def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
-    """Return what `complete_path` does, and let the shell look for files on this machine."""
+    """Complete both paths in the store and local paths."""
     from click.shell_completion import CompletionItem
 
     # The shell offers its own files only if no others follow.
@@ -62,7 +62,7 @@ def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionIte
 
 
 def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
-    """Return the lists in these fields of an answer, or nothing if there is none in time."""
+    """GET `path` and concatenate the list `fields` of the response. Return [] on failure."""
     root = ctx.find_root()
     session = root.ensure_object(Session)
     session.node = ctx.params.get("node") or root.params.get("node") or session.node

@@ -1,4 +1,4 @@
-"""Reading stored files. A download goes on after a broken connection."""
+"""Streaming downloads that resume after a lost connection."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from dynamo.text.phrases import moment, printable, size, spoken_count
 BLOCK = 256 * 1024
 
 BREAKS_MAX = 100
-"""Broken connections after which a download is given up."""
+"""The maximum number of times that a download is resumed."""
 
 _DIGEST = re.compile(r'"([0-9a-f]{64})"')
 """Matches an ETag that is the BLAKE3 digest of the file."""
 
 
 class FileReplaced(Exception):
-    """A stored file that changed while it was read. The reader has to begin anew."""
+    """The file was overwritten during the download, which must be restarted."""
 
 
 class Download:
@@ -34,7 +34,7 @@ class Download:
     def __init__(
         self, client: NodeClient, place: StoredPath, version: str | None, option: str = "--version"
     ) -> None:
-        """Begin to read a file. `version` names one of several concurrent versions.
+        """Start a download. `version` selects a sibling or an old version.
 
         Raise `Failure` if there is no such file, or if it has several siblings and none is named.
         That error tells the user to choose one with `option`.

@@ -32,8 +32,8 @@ class Failure(click.ClickException):
         document: bytes = b"",
         ends_all: bool = False,
     ) -> None:
-        """`code` is the stable word from a node's answer. `document` is that answer, if it is to be
-        printed too. If `ends_all`, there is no use in trying the next file."""
+        """`code` is the API error code, and `document` the raw response to print, if any.
+        `ends_all` aborts a multi-file operation."""
         super().__init__(message)
         self.exit_code = exit_code  # type: ignore[misc]  # Click reads it from the instance.
         self.code = code

@@ -1,8 +1,6 @@
-"""The file in which the command remembers the members of clusters.
+"""An optional cache of cluster members, which the CLI uses for failover.
 
-If the node that it should ask is down, it finds another one there. The file is
-`~/.local/state/dynamo/members.json`, or below `$XDG_STATE_HOME`. Only its owner can read it. The
-command also works without the file.
+It is `~/.local/state/dynamo/members.json` (or under `$XDG_STATE_HOME`), readable only by its owner.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from typing import NamedTuple
 from dynamo.runtime.atomic_file import replace_file
 
 STARTS_MAX = 16
-"""Nodes whose clusters are remembered. The one that was used least recently is forgotten first."""
+"""The maximum number of cache entries. The least recently updated one is evicted."""
 
 MEMBERS_MAX = 16
 FILE_BYTES_MAX = 256 * 1024
@@ -26,14 +24,14 @@ class KnownCluster(NamedTuple):
 
     name: str
     members: list[str]
-    """Addresses for clients, as URLs."""
+    """The members' API URLs."""
 
     day: int
-    """The day when it was seen, counted from the epoch."""
+    """When the cluster was last seen, in days since the epoch."""
 
 
 def memory_file() -> str | None:
-    """Return the path of the file, or None if this user has no home directory."""
+    """Return the path of the member cache, or None if the user has no home directory."""
     state = os.environ.get("XDG_STATE_HOME", "")
     if not os.path.isabs(state):
         home = os.path.expanduser("~")
@@ -44,20 +42,20 @@ def memory_file() -> str | None:
 
 
 class KnownMembers:
-    """The clusters in the file `path`, each by the URL of the node through which it was found."""
+    """The member cache at `path`, keyed by the URL through which each cluster was reached."""
 
     def __init__(self, path: str | None) -> None:
         self._path = path
 
     def find(self, start: str) -> KnownCluster | None:
-        """Return the cluster that was last seen through the node `start`, or with it."""
+        """Return the cached cluster that was reached through `start` or has it as a member."""
         known = self._read()
         if start in known:
             return known[start]
         return next((seen for seen in known.values() if start in seen.members), None)
 
     def remember(self, start: str, cluster: KnownCluster) -> None:
-        """Store the cluster that was seen through `start`. Do nothing if that is not possible."""
+        """Cache the cluster reached through `start`. Write errors are ignored."""
         found = cluster._replace(members=cluster.members[:MEMBERS_MAX])
         known = self._read()
         if self._path is None or known.get(start) == found:

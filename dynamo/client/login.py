@@ -1,11 +1,11 @@
-"""The credentials of the command line, and the file that keeps them.
+"""Client credentials, from environment variables or the login file.
 
     DYNAMO_KEY            an access key, ID.SECRET
     DYNAMO_ADMIN_TOKEN    the admin token
     DYNAMO_CA             a file with the certificate authority of the cluster
 
 `dynamo login` stores the same in `~/.config/dynamo/login.json`, or below `$XDG_CONFIG_HOME`. Only
-its owner can read it. The variables come first.
+its owner can read it. The variables take precedence.
 """
 
 from __future__ import annotations
@@ -50,32 +50,29 @@ _FOR_ADMIN = (
     "backup",
     "disks",
 )
-"""Words after `/v1/` in the paths for which a node wants the admin token."""
+"""The path segments after `/v1/` that require the admin token."""
 
 
 class Login(NamedTuple):
-    """A cluster, and what the user needs to talk to it."""
+    """A node's URL, with the credentials and the CA for connecting to its cluster."""
 
     node: str = ""
-    """URL of a node."""
 
     key: str = ""
     """An access key, ID.SECRET."""
 
     admin_token: str = ""
     ca: str = ""
-    """Certificates that the nodes' certificates must be signed with, in PEM. "" stands for those
-    that this machine trusts anyway."""
+    """The trusted CA certificates in PEM, or "" for the system trust store."""
 
     @property
     def has_credentials(self) -> bool:
-        """Return True if there is anything to prove to a node who the user is."""
         return bool(self.key or self.admin_token)
 
     def credentials(self, url: str, path: str) -> list[str]:
-        """Return the credentials for a request to a node, the one that probably fits first.
+        """Return the credentials to try for a request, best match first.
 
-        The list is empty if others on the network could read them.
+        Return none for plain HTTP to a remote host, which would expose them.
         """
         parts = urlsplit(url)
         if parts.scheme != "https" and not is_loopback(parts.hostname or ""):
@@ -84,7 +81,7 @@ class Login(NamedTuple):
         return [each for each in (both if _is_for_admin(path) else reversed(both)) if each]
 
     def tls_context(self) -> SSLContext:
-        """Return the settings for connections over TLS. Raise `Failure` if `ca` is not valid."""
+        """Return the TLS context. Raise `Failure` if `ca` is invalid."""
         return _tls_context(self.ca)
 
 
@@ -117,7 +114,7 @@ def _tls_context(ca: str) -> SSLContext:
 
 
 def login_file() -> str | None:
-    """Return the path of the file, or None if this user has no home directory."""
+    """Return the path of the login file, or None if the user has no home directory."""
     folder = os.environ.get("XDG_CONFIG_HOME", "")
     if not os.path.isabs(folder):
         home = os.path.expanduser("~")
@@ -157,17 +154,16 @@ def store_login(login: Login | None) -> None:
 
 
 def set_login_aside() -> str:
-    """Keep the stored login under another name, and return it. Nobody else may have its key."""
+    """Back up the login file, which may hold the only copy of a key. Return the new path."""
     path = str(login_file())
     os.replace(path, path + REPLACED)
     return path + REPLACED
 
 
 def present_login(node: str) -> Login:
-    """Return the login for a node that the user named, "" if the user named none.
+    """Return the effective login for `node`, or for the default node if it is "".
 
-    The stored credentials only go to nodes that prove to belong to the stored cluster, or to the
-    very node that they were stored with.
+    Stored credentials are sent only to the stored node, or over TLS verified by the stored CA.
     """
     given = Login(
         node,
@@ -190,7 +186,7 @@ def read_variable(name: str) -> str:
 
 
 def check_credential(text: str, source: str) -> str:
-    """Return a credential without the blanks around it. Raise `Failure` if it cannot be sent."""
+    """Return a credential without surrounding whitespace. Raise `Failure` if it is malformed."""
     text = text.strip().removeprefix(MARK)
     if not text.isprintable() or max(text, default="") > "\xff":
         raise Failure(
@@ -202,7 +198,7 @@ def check_credential(text: str, source: str) -> str:
 
 
 def read_piped() -> str:
-    """Return the first line of the standard input, which may be a file as Windows saves it."""
+    """Read one line from standard input, accepting a byte order mark and UTF-16."""
     line = sys.stdin.buffer.readline(FILE_BYTES_MAX)
     # In UTF-16, the end of a line has a second byte.
     for data in (line, line + b"\0"):

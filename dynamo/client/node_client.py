@@ -1,9 +1,8 @@
-"""HTTP requests to the nodes of a cluster.
+"""A blocking HTTP client with failover and retries.
 
-If a node gives no answer, the next one is asked. If a node answers 503, the request is sent again
-later. Only requests that have the same effect however often they are sent are repeated in this way.
-For this reason, changes have an `Idempotency-Key`. Without it, a second try could undo what others
-have done since the first one.
+It fails over when a node does not respond, and backs off after a 503. Only idempotent requests are
+resent after a lost connection. Writes carry an `Idempotency-Key`, so that a retry cannot undo
+another client's later write.
 """
 
 from __future__ import annotations
@@ -37,41 +36,40 @@ T = TypeVar("T")
 
 CONNECT_S = 2.0
 ANSWER_S = 15.0
-"""Longest time without any byte from a node that was asked."""
+"""The read timeout."""
 
 GREETING_S = 3.0
-"""Longest time for the first answer on a connection. Only a frozen node is slower, because this
-answer costs little."""
+"""The timeout of the cheap probe on a new connection, which detects a paused node early."""
 
 ROUNDS_MAX = 5
-"""Times that all nodes are asked if none answers, provided that one did before."""
+"""The maximum number of passes over all nodes when a previously reachable cluster is down."""
 
 TRIES_MAX = 5
-"""Times that a request is sent if nodes answer 503."""
+"""The maximum number of attempts for a request that gets 503."""
 
 WAIT_S = 0.5
-"""Time before the second try. It doubles with each further try."""
+"""The initial backoff, which doubles with each retry."""
 
 WAITS_S_MAX = 60.0
-"""Longest time for which one request waits between tries, in total."""
+"""The maximum total backoff for one request."""
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
 
 _ENDS_ALL = ("no_such_bucket", "storage_full")
-"""Codes of errors that all files of a copy would meet."""
+"""Error codes that would fail every remaining file of a copy."""
 
 _WRONG_TIME, _WRONG_NAME = (9, 10), (62, 64)
-"""OpenSSL's codes for a certificate that is not valid now, and for one of another host."""
+"""OpenSSL verification codes for an invalid validity period and for a host name mismatch."""
 
 Read = Callable[[HTTPResponse], T]
 Blocks = Callable[[], Iterable[bytes]]
 
 
 class Timing(NamedTuple):
-    """The clocks of the command, in seconds."""
+    """The client's time functions, which tests replace."""
 
     now: Callable[[], float]
-    """Returns a time that nobody can set."""
+    """A monotonic clock."""
 
     sleep: Callable[[float], None]
     wall: Callable[[], float]
@@ -98,7 +96,7 @@ COMMAND_ADVICE = Advice(
 
 
 class Unreachable(Failure):
-    """No node has answered. `summary` says so without advice."""
+    """No node responded. `summary` is the message without the advice."""
 
     def __init__(self, summary: str, advice: str) -> None:
         super().__init__(f"{summary} {advice}", code="unreachable", ends_all=True)
@@ -106,14 +104,14 @@ class Unreachable(Failure):
 
 
 class NodeAnswer(NamedTuple):
-    """A complete answer of a node."""
+    """A fully read HTTP response."""
 
     status: int
     headers: HTTPMessage
     body: bytes
 
     def json(self) -> Any:
-        """Return the decoded body. Raise `Failure` if it is no JSON."""
+        """Parse the body. Raise `Failure` if it is not JSON."""
         try:
             return json.loads(self.body)
         except ValueError:
@@ -123,10 +121,9 @@ class NodeAnswer(NamedTuple):
 
 
 class _PlainConnection(HTTPConnection):
-    """A connection without TLS.
+    """A plain HTTP connection that resolves the host name as bytes.
 
-    Python imports a codec for international names to look up any host that is given as text. This
-    takes a tenth of the command's time, so the host is given as bytes.
+    Resolving a `str` imports the IDNA codec, which takes a tenth of a command's run time.
     """
 
     def connect(self) -> None:
@@ -136,18 +133,18 @@ class _PlainConnection(HTTPConnection):
 
 
 class _Tries:
-    """The tries of one request, and the pauses between them."""
+    """The retry state of one request."""
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
         self._waited = 0.0
         self.silent: set[str] = set()
-        """Nodes that gave no answer in this round."""
+        """The nodes that have failed in this round."""
         self.rounds = 0
         self.busy = 0
 
     def wait(self, number: int, at_least: float = 0.0) -> bool:
-        """Wait before the next try. Return False if that would take too long."""
+        """Back off before a retry. Return False if that would exceed `WAITS_S_MAX`."""
         seconds = max(backoff(number - 1, WAIT_S), at_least)
         if self._waited + seconds > WAITS_S_MAX:
             return False
@@ -169,11 +166,7 @@ class NodeClient:
         answer_s: float = ANSWER_S,
         advice: Advice = COMMAND_ADVICE,
     ) -> None:
-        """`login` has the user's credentials.
-
-        If `keep_errors`, a `Failure` has the node's answer as its document. `answer_s` is the
-        longest time without any byte from a node that was asked.
-        """
+        """`keep_errors` attaches response bodies to failures. `answer_s` is the read timeout."""
         self.nodes = nodes
         self.timing = timing
         self._login = login
@@ -196,7 +189,7 @@ class NodeClient:
         accept: tuple[int, ...] = (),
         repeat: bool = True,
     ) -> NodeAnswer:
-        """Send a request, with `body` as JSON, and return the answer.
+        """Send a request, with `body` as JSON, and return the response.
 
         Raise `Failure` if the status is an error that is not in `accept`. Unless `repeat`, a
         request that a node may have received is not sent again. `blocks` is described at
@@ -218,7 +211,7 @@ class NodeClient:
         return answer
 
     def cluster(self) -> NodeAnswer:
-        """Return the answer of `GET /v1/cluster`, and remember the members in it."""
+        """Fetch `/v1/cluster`, and cache its members for failover."""
         self.nodes.wants_members = False
         answer = self.ask("GET", "/v1/cluster", accept=(404,))
         if answer.status == 404:
@@ -231,10 +224,7 @@ class NodeClient:
         return answer
 
     def look(self, path: str) -> NodeAnswer:
-        """Return the answer to one GET, whatever its status.
-
-        Raise `OSError` or `HTTPException` if the node gives none.
-        """
+        """Send one GET without retries. Network errors raise `OSError` or `HTTPException`."""
         try:
             connection = self._connect()
             return read_all(_send(connection, "GET", path, self._credential(path), None)[0])
@@ -251,10 +241,10 @@ class NodeClient:
         *,
         repeat: bool = True,
     ) -> T:
-        """Send a request and return what `read` makes of the response.
+        """Send a request with retries and failover, and return `read(response)`.
 
-        `blocks` returns the body from its beginning. It is called for each try, and so may be
-        `read`. Without a Content-Length the body is sent in chunked coding.
+        Each attempt calls `blocks` for a fresh body, and may call `read`. Without a Content-Length,
+        the body uses chunked transfer encoding.
         """
         if self.nodes.wants_members:
             self._meet_members()
@@ -281,7 +271,7 @@ class NodeClient:
                 return result
             except (OSError, HTTPException) as error:
                 self.close()
-                # A node that ends in the middle of a handshake or an answer breaks TLS too.
+                # A node that exits during a handshake or response also causes a TLS error.
                 has_ended = sent or isinstance(error, SSLEOFError | SSLZeroReturnError)
                 if isinstance(error, SSLError) and not has_ended:
                     raise self._untrusted(error) from None
@@ -298,7 +288,7 @@ class NodeClient:
                 raise
 
     def failure(self, answer: NodeAnswer, text: str = "") -> Failure:
-        """Return the error that an answer describes, or that `text` describes better."""
+        """Convert an error response to a `Failure`. `text` overrides its message."""
         detail = text or _field(answer, "detail")
         code = _field(answer, "code") or _field(answer, "error")
         if not detail:
@@ -324,7 +314,7 @@ class NodeClient:
         )
 
     def give_up_node(self) -> None:
-        """Turn to another node, if there is one, because this one broke off an answer."""
+        """Fail over to another node, if there is one, after an interrupted response."""
         self.close()
         others = self.nodes.others({self.nodes.current})
         if others:
@@ -337,7 +327,7 @@ class NodeClient:
             self._connection = None
 
     def _meet_members(self) -> None:
-        """Find out which nodes can be asked if this one goes down."""
+        """Discover the nodes available for failover."""
         try:
             if self._login.key and not self._login.admin_token:
                 self._meet_nodes()
@@ -345,10 +335,10 @@ class NodeClient:
                 self.cluster()
         except Failure as failure:
             if failure.ends_all:
-                raise  # No node answers.
+                raise  # No node responds.
 
     def _meet_nodes(self) -> None:
-        """Find out the same for a user without the admin token, who may not list the members."""
+        """Discover nodes through `/v1/access`, which needs no admin token."""
         self.nodes.wants_members = False
         answer = self.ask("GET", "/v1/access", accept=(404,))
         if answer.status == 404:
@@ -372,7 +362,7 @@ class NodeClient:
             self._url = url
             self._connection.connect()
             self._greet(self._connection)
-            if self._connection.sock is None:  # A proxy may close it after each answer.
+            if self._connection.sock is None:  # A proxy may close it after each response.
                 self._connection.connect()
             self._connection.sock.settimeout(self._answer_s)
         return self._connection
@@ -391,14 +381,14 @@ class NodeClient:
         blocks: Blocks | None,
         repeat: bool,
     ) -> NodeAnswer:
-        """Send a request that was refused with the user's other credential, if there is one."""
+        """Retry a denied request with the user's other credential, if there is one."""
         other = self._credential(target, 1)
         if not other:
             return answer
         return self.exchange(method, target, {**headers, **other}, read_all, blocks, repeat=repeat)
 
     def _untrusted(self, error: SSLError) -> Failure:
-        """Return the error for a node with which no secure connection is possible."""
+        """Explain a failed TLS handshake."""
         where = short(self.nodes.current)
         if not isinstance(error, SSLCertVerificationError):
             plain = where.replace("https://", "http://")
@@ -422,17 +412,17 @@ class NodeClient:
         return Failure(text, ends_all=True)
 
     def _greet(self, connection: HTTPConnection) -> None:
-        """Raise an error if the node is frozen, or in another cluster than it was before."""
+        """Probe a new connection. Raise if the node is unresponsive or in a different cluster."""
         expected = self.nodes.expected_cluster(self._url)
         if self._answer_s <= GREETING_S and not expected:
-            return  # The first request itself will show it soon.
+            return  # The request's own timeout is short enough.
         connection.sock.settimeout(min(GREETING_S, self._answer_s))
         connection.request("GET", "/", headers={"Accept": "application/json"})
         answer = read_all(connection.getresponse())
         if not expected or self._url.startswith("https:"):
-            return  # Over TLS the node's certificate has proved enough.
-        # A node that asks for keys does not tell strangers the name of its cluster. If it is in
-        # another one, it will refuse the user's key.
+            return  # The TLS certificate has already authenticated the node.
+        # A node that requires keys hides its cluster name. If it belongs to another cluster, it
+        # will reject the user's key.
         is_closed = _field(answer, "service") == "dynamo" and not _field(answer, "cluster")
         if not (is_closed and self._login.has_credentials) and (
             _field(answer, "cluster") != expected
@@ -440,7 +430,7 @@ class NodeClient:
             raise HTTPException(f"it is no longer in the cluster {expected}")
 
     def _wait_for_room(self, answer: NodeAnswer, tries: _Tries) -> None:
-        """Wait after an answer 503. Raise `Failure` if it was the last try."""
+        """Fail over or back off after a 503. Raise `Failure` when the attempts are exhausted."""
         refused = self.failure(answer)
         others = self.nodes.others({*tries.silent, self.nodes.current})
         if others and (refused.code == "not_ready" or self.nodes.is_fixed):
@@ -457,7 +447,7 @@ class NodeClient:
             tries.silent.clear()
 
     def _try_another(self, tries: _Tries, error: Exception) -> None:
-        """Turn to the next node. Raise `Failure` if none is left."""
+        """Fail over to the next node. Raise `Failure` if none is left."""
         tries.silent.add(self.nodes.current)
         others = self.nodes.others(tries.silent)
         if others:
@@ -480,14 +470,14 @@ class NodeClient:
 def quoted(name: str) -> str:
     """Return the name of a bucket or a file as one segment of a URL's path."""
     try:
-        # A dot is escaped too, because a proxy may take `..` for the folder above.
+        # Dots are escaped too, because a proxy may normalize `..`.
         return quote(name, safe="").replace(".", "%2E")
     except UnicodeEncodeError:
         raise Failure(f"The name {name!r} is not valid UTF-8.", 2) from None
 
 
 def read_all(response: HTTPResponse) -> NodeAnswer:
-    """Read the body of a response. Raise `HTTPException` if it breaks off."""
+    """Read a response body. Raise `HTTPException` if it is truncated."""
     body = response.read(BODY_BYTES_MAX)
     if response.length:
         raise HTTPException("the response is too long or was truncated")
@@ -503,7 +493,7 @@ def _send(
     headers: Mapping[str, str],
     blocks: Blocks | None,
 ) -> tuple[HTTPResponse, bool]:
-    """Send a request. Return the response, and whether the node took the whole request."""
+    """Send a request. Return the response, and whether the whole body was sent."""
     connection.putrequest(method, target, skip_accept_encoding=True)
     for name, value in headers.items():
         connection.putheader(name, value)
@@ -519,18 +509,18 @@ def _send(
         if chunked:
             connection.send(b"0\r\n\r\n")
     except (BrokenPipeError, ConnectionResetError):
-        # A node that refuses a body may close the connection after its answer.
+        # A node that rejects a body may respond and close the connection early.
         return connection.getresponse(), False
     return connection.getresponse(), True
 
 
 def _is_gateway_error(response: HTTPResponse) -> bool:
-    """Return True if a load balancer has lost its node. The errors of a node itself are JSON."""
+    """Return True for a 502 or 504 from a load balancer. A node's own errors are JSON."""
     return response.status in (502, 504) and "json" not in response.headers.get_content_type()
 
 
 def _has_answered(sock: socket.socket) -> bool:
-    """Return True if the node has sent something, although it does not have the whole body yet."""
+    """Return True if the node has responded before receiving the whole request body."""
     if type(sock) is not socket.socket:
         return False  # TLS sends messages of its own.
     poll = select.poll()
@@ -539,7 +529,7 @@ def _has_answered(sock: socket.socket) -> bool:
 
 
 def _field(answer: NodeAnswer, name: str) -> str:
-    """Return a field of a JSON object, or "" if the answer does not have it."""
+    """Return a field of a JSON response, or "" if it is missing."""
     try:
         return str(json.loads(answer.body).get(name) or "")
     except (ValueError, AttributeError):

@@ -1,4 +1,4 @@
-"""The nodes that the command can ask, and the choice between them."""
+"""Node addresses and the failover order."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DEFAULT_PORT = 8001
 
 
 def node_url(text: str) -> str:
-    """Return the URL of a node that the user names as a URL, as HOST:PORT or as HOST."""
+    """Normalize a URL, HOST:PORT or HOST to a node URL."""
     if has_variable(text := unquote(text)):
         raise Failure(f"{text!r} has an unexpanded variable. Write its value.", WRONG_USE)
     has_scheme = "://" in text
@@ -45,29 +45,25 @@ def node_url(text: str) -> str:
 
 
 class NodeList:
-    """The nodes of one cluster. The threads of a copy share it."""
+    """The known nodes of one cluster, shared by all threads of a command."""
 
     def __init__(self, start: str, known: KnownMembers | None, now: float = 0.0) -> None:
-        """`start` is the node that the user wants to be asked.
-
-        Without `known`, only this node is ever asked. `now` is the time since the epoch.
-        """
+        """`start` is the preferred node, and `now` Unix time. Failover needs the cache `known`."""
         self._start = node_url(start)
         self._known = known or KnownMembers(None)
         self._day = int(now // 86400)
         self._urls = [self._start]
         self._remembered = ""
-        """The name of the cluster, if its members are only known from the file."""
+        """The cluster name, if the member list came from the cache."""
         self.current = self._start
-        """The URL of the node to ask now."""
+        """The URL that requests currently go to."""
 
         seen = self._known.find(self._start)
         self.wants_members = known is not None and (seen is None or seen.day != self._day)
-        """True if the members should be asked for, because they are not known or may have changed.
-        Otherwise nobody could be asked if this node went down."""
+        """True if the cached member list, which failover needs, is missing or stale."""
 
         self.is_quiet = False
-        """True if the user does not care which node is asked."""
+        """True to suppress failover messages."""
 
         self.is_fixed = False
         """True if the user has listed all addresses, and any of them may serve any request."""
@@ -81,12 +77,12 @@ class NodeList:
 
     @property
     def has_never_answered(self) -> bool:
-        """True if the user has used no node at this address of this machine before."""
+        """True if the preferred node is local and not in the member cache."""
         is_here = is_loopback(urlsplit(self._start).hostname or "")
         return is_here and self._known.find(self._start) is None
 
     def learn(self, seen: Any) -> None:
-        """Remember the members from an answer of `GET /v1/cluster`."""
+        """Cache the members from a `GET /v1/cluster` response."""
         try:
             members = sorted(seen["members"], key=lambda member: member["liveness"] != "alive")
             own_address = {member["name"]: member["api"] for member in members}.get(
@@ -97,7 +93,7 @@ class NodeList:
             return
 
     def learn_addresses(self, seen: Any) -> None:
-        """Remember the nodes from an answer of `GET /v1/access`, which needs no admin token."""
+        """Cache the nodes from a `GET /v1/access` response."""
         try:
             addresses = list(seen["nodes"])
             self._take(str(seen["cluster"]), addresses, addresses[0])
@@ -105,7 +101,7 @@ class NodeList:
             return
 
     def _take(self, name: str, addresses: list[str], own_address: str) -> None:
-        """Remember a cluster. `own_address` is what the node that was asked calls itself."""
+        """Cache a cluster. `own_address` is the advertised address of the queried node."""
         scheme = urlsplit(self._start).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
         cluster = KnownCluster(name, urls, self._day)
@@ -114,7 +110,7 @@ class NodeList:
             self._known.remember(self._start, cluster)
 
     def others(self, silent: set[str]) -> list[str]:
-        """Return the nodes to ask instead of the `silent` ones."""
+        """Return the failover candidates, excluding those in `silent`."""
         if len(self._urls) == 1:
             known = self._known.find(self._start)
             if known is not None:
@@ -130,22 +126,21 @@ class NodeList:
         return "" if url == self._start else self._remembered
 
     def turn_to(self, url: str, why: str = "is not responding") -> None:
-        """Ask the node `url` from now on, and tell the user why."""
+        """Fail over to `url`, and print the reason."""
         before, self.current = self.current, url
         if url != before and not self.is_quiet:
             click.echo(f"{short(before)} {why}. Using {short(url)} instead.", err=True)
 
 
 def short(url: str) -> str:
-    """Return the URL of a node as people write it."""
+    """Return a node URL for display."""
     return url.removeprefix("http://")
 
 
 def _leads_elsewhere(start: str, own_address: str) -> bool:
-    """Return True if `start` is on this machine, and the node behind it, at `own_address`, is not.
+    """Return True if `start` is a local tunnel to a remote node at `own_address`.
 
-    This is so for a tunnel. Its cluster must not be used when the tunnel is closed, because the
-    user then expects the node on this machine.
+    Such a cluster must not be cached: once the tunnel is closed, the user expects the local node.
     """
     host = urlsplit(start).hostname or ""
     if not is_loopback(host):
@@ -160,7 +155,6 @@ def _leads_elsewhere(start: str, own_address: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Return True if only this machine can reach the host."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

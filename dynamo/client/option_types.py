@@ -14,13 +14,13 @@ SECONDS_MAX = 1000 * 366 * 86400
 
 
 class Quantity(click.ParamType):  # type: ignore[type-arg]
-    """A value that `read` finds in a text, or else one of some words."""
+    """A click parameter type that accepts a quantity parsed by `read`, or a keyword."""
 
     def __init__(self, name: str, read: Callable[[str], object], *words: str) -> None:
         self.name, self._read, self._words = name, read, words
 
     def or_word(self, *words: str) -> Quantity:
-        """Return the type that also takes these words."""
+        """Return a variant of this type that accepts these keywords."""
         return Quantity(self.name, self._read, *words)
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Any:
@@ -67,6 +67,6 @@ DURATION = Quantity("time", _read_duration)
 """Whole seconds. The text must have a unit."""
 
 RETENTION = Quantity("time", _read_retention)
-"""A `DURATION` after which data is deleted. It refuses "6m"."""
+"""A `DURATION` after which data is deleted. It rejects the ambiguous "6m"."""
 
 SECONDS = Quantity("seconds", _read_timeout)

@@ -1,4 +1,4 @@
-"""Names of files in the store, as the user writes them: BUCKET/KEY."""
+"""BUCKET/KEY paths: parsing, listing and existence checks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dynamo.text.phrases import printable
 
 PAGE = 1000
 SCHEME = "s3://"
-"""Any path in the store may begin with this, as in other S3 tools."""
+"""The optional prefix of a path in the store, as in other S3 tools."""
 
 
 class StoredPath(NamedTuple):
@@ -21,7 +21,7 @@ class StoredPath(NamedTuple):
 
     bucket: str
     key: str
-    """The key of a file, the beginning of the keys in a folder, or "" for the whole bucket."""
+    """A file's key, a folder's prefix, or "" for the whole bucket."""
 
     def __str__(self) -> str:
         return printable(f"{self.bucket}/{self.key}")
@@ -37,12 +37,12 @@ class StoredPath(NamedTuple):
         return not self.key or self.key.endswith("/")
 
     def as_folder(self) -> StoredPath:
-        """Return the folder of this name."""
+        """Return this path with a trailing slash."""
         return self if self.is_folder else StoredPath(self.bucket, self.key + "/")
 
 
 def read_path(text: str) -> StoredPath:
-    """Return the place that the user names as BUCKET, BUCKET/ or BUCKET/KEY."""
+    """Parse BUCKET, BUCKET/ or BUCKET/KEY."""
     bucket, _, key = text.removeprefix(SCHEME).partition("/")
     if not bucket:
         raise Failure(
@@ -52,7 +52,7 @@ def read_path(text: str) -> StoredPath:
 
 
 def read_file_path(text: str) -> StoredPath:
-    """Return the file that the user names as BUCKET/KEY."""
+    """Parse BUCKET/KEY, requiring a key."""
     place = read_path(text)
     if not place.key:
         raise Failure(
@@ -62,7 +62,7 @@ def read_file_path(text: str) -> StoredPath:
 
 
 def pages(client: NodeClient, place: StoredPath, *, deep: bool) -> Iterator[NodeAnswer]:
-    """Yield the answers that list a folder. If `deep`, they have the files of all folders in it."""
+    """Yield the pages of a folder's listing, recursively if `deep`."""
     query: dict[str, str | int] = {"prefix": place.key, "limit": PAGE}
     if not deep:
         query["delimiter"] = "/"
@@ -76,14 +76,14 @@ def pages(client: NodeClient, place: StoredPath, *, deep: bool) -> Iterator[Node
 
 
 def files_in(client: NodeClient, place: StoredPath) -> Iterator[dict[str, Any]]:
-    """Yield the entry of each file in a folder and the folders in it."""
+    """Yield the listing entry of each file under a folder, recursively."""
     for answer in pages(client, place, deep=True):
         yield from answer.json()["objects"]
 
 
 def find_file(client: NodeClient, place: StoredPath) -> NodeAnswer | None:
-    """Return the answer that lists one file, or None if there is no such file."""
-    # The shortest of all keys that begin with these characters comes first.
+    """Return a listing response with just this file, or None if it does not exist."""
+    # An exact match sorts first among the keys with this prefix.
     query: dict[str, str | int] = {"prefix": place.key, "limit": 1}
     answer = client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}/objects", query)
     found = answer.json()["objects"]
@@ -91,16 +91,15 @@ def find_file(client: NodeClient, place: StoredPath) -> NodeAnswer | None:
 
 
 def is_file(client: NodeClient, place: StoredPath) -> bool:
-    """Return True if the store has this file."""
-    # An error to a HEAD would not say why, so this reads the first byte. An empty file has none.
+    # Read one byte, because a HEAD error has no message. An empty file gives 416.
     answer = client.ask("GET", place.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
     return answer.status != 404
 
 
 def has_siblings(client: NodeClient, place: StoredPath) -> bool:
-    """Return True if a file has several siblings, as far as the user may read it."""
+    """Return True if a file has several siblings. Return False without read permission."""
     try:
-        # This returns no content. Unlike with a HEAD, an error says why.
+        # A conditional GET transfers no content and, unlike HEAD, has error messages.
         headers = {"If-None-Match": "*"}
         return client.ask("GET", place.url, headers=headers, accept=(400, 403, 404)).status == 300
     except Failure as failure:

@@ -23,37 +23,33 @@ REAL_TIME = Timing(time.monotonic, time.sleep, time.time)
 
 
 class Session:
-    """A run of the command."""
+    """The global options and connection state of one CLI invocation."""
 
     def __init__(self, timing: Timing | None = None) -> None:
         self.node = os.environ.get("DYNAMO_NODE") or ""
-        """The node to ask first, as the user wrote it, or "" for the usual one."""
+        """The node address given by the user, or "" for the default."""
 
         self.as_json = False
-        """True if the answers of the node are to be printed unchanged."""
+        """True to print raw JSON responses."""
 
         self.timing = timing or REAL_TIME
 
     @cached_property
     def login(self) -> Login:
-        """The credentials of the user, and the URL of the node to ask first."""
+        """The user's credentials and the preferred node's URL."""
         login = present_login(node_url(self.node) if self.node else "")
         return login._replace(node=login.node or node_url(DEFAULT_NODE))
 
     @cached_property
     def nodes(self) -> NodeList:
-        """The nodes that can be asked."""
         return NodeList(self.login.node, KnownMembers(memory_file()), self.timing.wall())
 
     def client(self, answer_s: float = ANSWER_S) -> NodeClient:
-        """Return a new client. All clients of a session turn to another node together.
-
-        `answer_s` is the longest time without any byte from a node that was asked.
-        """
+        """Return a client with read timeout `answer_s`. A session's clients fail over together."""
         return self._client(self.nodes, answer_s)
 
     def client_of(self, address: str, answer_s: float = ANSWER_S) -> NodeClient:
-        """Return a client that only asks the node at this address, and soon gives up."""
+        """Return a client for one node, without failover."""
         scheme = self.login.node.partition("://")[0]
         return self._client(NodeList(f"{scheme}://{address}", None), answer_s)
 
@@ -63,12 +59,12 @@ class Session:
         )
 
     def print_answer(self, answer: NodeAnswer) -> None:
-        """Print the body of an answer as it came."""
+        """Print the raw response body."""
         if answer.body:
             click.echo(answer.body)
 
     def print_or_say(self, answer: NodeAnswer, text: str) -> None:
-        """Print the answer with --json. Always print `text` on stderr: it may contain warnings."""
+        """With --json, print the response. Always print `text` on stderr: it may have warnings."""
         if self.as_json:
             self.print_answer(answer)
         if text:
@@ -76,7 +72,7 @@ class Session:
 
 
 def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the options --node and --json, and the session as its first argument."""
+    """Add --node and --json to a subcommand, and pass the session as its first argument."""
 
     @click.option("--json", "as_json", is_flag=True, help="Print the node's raw JSON response.")
     @click.option(
@@ -93,7 +89,7 @@ def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the option --yes."""
+    """Add --yes to a subcommand."""
     return click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")(verb)
 
 
@@ -111,10 +107,10 @@ def confirm_or_warn(warning: str, yes: bool = False) -> None:
 
 
 def confirm(question: str, yes: bool, *, is_warning: bool = False) -> None:
-    """Ask a question on the terminal. Raise an exception unless the answer, or `yes`, is yes.
+    """Prompt for confirmation, and raise unless the user agrees.
 
-    `yes` skips the prompt, but not what it tells the user. Only a single sentence, which restates
-    the command, is then omitted, unless it `is_warning`.
+    `yes` skips the prompt. The question is still printed if it has several sentences or
+    `is_warning` is set.
     """
     if yes:
         if is_warning or re.search(r"[.?!]\s|\n", question):

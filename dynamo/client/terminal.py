@@ -1,7 +1,4 @@
-"""Tables and progress bars.
-
-The package rich draws them on a terminal. It takes 60 ms to import, so nothing else uses it.
-"""
+"""Tables and progress bars. rich takes 60 ms to import, so it is loaded only for a terminal."""
 
 from __future__ import annotations
 
@@ -17,19 +14,16 @@ from dynamo.client.node_client import Timing
 from dynamo.text.phrases import printable
 
 BAR_AFTER_S = 1.0
-"""Work that takes less time gets no bar."""
+"""The delay before a progress bar appears."""
 
 NAMES = 2
-"""Columns at the beginning of a table that have names."""
+"""The number of leading table columns that hold names."""
 
 STYLES = {"warn": "yellow", "bad": "red"}
 
 
 def print_text(text: str, *, start: str = "", colour: str | None = None) -> None:
-    """Print a paragraph after `start`. On a terminal, break its lines between words.
-
-    Further lines begin below the first one. `colour` is that of `start`.
-    """
+    """Print a paragraph after the prefix `start`, which gets `colour`. Wrap it on a terminal."""
     indent = " " * len(start)
     if sys.stdout.isatty():
         width = shutil.get_terminal_size().columns
@@ -42,10 +36,9 @@ def print_text(text: str, *, start: str = "", colour: str | None = None) -> None
 def print_table(
     head: Sequence[str], rows: Sequence[Sequence[str]], right: str = "", wrapped: str = ""
 ) -> None:
-    """Print rows of cells under their headings. The columns named in `right` are right-aligned.
+    """Print a table. The columns named in `right` are right-aligned.
 
-    On a terminal, the table fits its width. Elsewhere no cell is shortened. If `wrapped` names
-    columns, their cells go on in the next line instead.
+    On a terminal, cells are truncated to fit, or wrapped in the columns named in `wrapped`.
     """
     cells = [[printable(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
@@ -104,7 +97,7 @@ class Bar:
             self._drawn.stop()
 
     def show(self, text: str = "", done: int | None = None, total: int | None = None) -> None:
-        """Show what is going on. `done` of `total` is complete."""
+        """Update the bar's label and progress."""
         self._text = text or self._text
         self.done = self.done if done is None else done
         self.total = self.total if total is None else total

@@ -1,4 +1,4 @@
-"""Work on many things at once, in threads."""
+"""A minimal thread pool for bulk operations."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ T = TypeVar("T")
 
 
 def work_on(items: Iterable[T], begin: Callable[[], Callable[[T], object]], threads: int) -> None:
-    """Work on each item, in several threads at once. Return when all threads have ended.
+    """Process `items` in parallel, consuming them lazily, and wait for completion.
 
-    Each thread calls `begin` once, and the function that it returns for each item. An exception
-    ends everything and is raised here. Items are taken only when a thread is free, so there may be
-    any number of them.
+    Each thread calls `begin()` once to get its per-item function. The first exception stops all
+    threads and is re-raised.
     """
     iterator, lock, errors = iter(items), Lock(), list[BaseException]()
 

@@ -1,4 +1,4 @@
-"""Writing files into the store, from this machine or from another place in the store."""
+"""Uploads from local files and streams, and copies within the store."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ from dynamo.client.paths import StoredPath
 from dynamo.text.media_types import guess_media_type
 
 Count = Callable[[int], None]
-"""Takes the number of bytes of the file that were copied so far. If a copy begins anew, the number
-begins at 0 again."""
+"""A progress callback that takes the bytes copied so far. The count restarts on a retry."""
 
 KEPT_BYTES = 8 * 1024 * 1024
-"""A stream up to this size is read before it is sent, so that it can be sent again."""
+"""Streams up to this size are buffered, so that their upload can be retried."""
 
 RESTARTS_MAX = 5
 
@@ -33,7 +32,7 @@ _STORED = re.compile(
 
 
 def upload(client: NodeClient, path: str, place: StoredPath, count: Count) -> NodeAnswer:
-    """Store a local file, or a stream, and return the node's answer."""
+    """Upload a local file, pipe or device."""
     try:
         with open(path, "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
@@ -46,7 +45,7 @@ def upload(client: NodeClient, path: str, place: StoredPath, count: Count) -> No
 def upload_file(
     client: NodeClient, file: BinaryIO, place: StoredPath, count: Count, headers: Mapping[str, str]
 ) -> NodeAnswer:
-    """Store the rest of an open file. If it can seek, a failed upload is repeated."""
+    """Upload the rest of an open file. A seekable file is retried on failure."""
     if not (hasattr(file, "seekable") and file.seekable()):
         return upload_stream(client, file, place, count, headers)
     start, digest = file.tell(), hashlib.sha256()
@@ -70,7 +69,7 @@ def upload_stream(
     count: Count,
     headers: Mapping[str, str] | None = None,
 ) -> NodeAnswer:
-    """Store what comes from a stream, and return the node's answer."""
+    """Upload a non-seekable stream."""
     headers = _guess_type(place.key) if headers is None else headers
     start = _read(stream, KEPT_BYTES)
     if len(start) < KEPT_BYTES:
@@ -102,9 +101,9 @@ def relay(
     version: str | None,
     count: Count,
 ) -> NodeAnswer:
-    """Copy a stored file to another place in the store, with all that was stored with it.
+    """Copy a file and its metadata within the store, through this client.
 
-    If the places are the same, `version` replaces the other versions of the file.
+    If source and target are the same, the sibling `version` replaces all others.
     """
     for _ in range(RESTARTS_MAX):
         file = Download(source, places[0], version)
@@ -169,7 +168,7 @@ def _blocks(file: BinaryIO, start: int, length: int, count: Count) -> Iterator[b
 
 
 def _read(file: BinaryIO, most: int) -> bytes:
-    """Return the next bytes. An `OSError` would be taken for one of the connection."""
+    """Read up to `most` bytes. `OSError` is wrapped, or it would look like a network error."""
     try:
         blocks = []
         # An unbuffered stream may return fewer bytes although more follow.

@@ -1,11 +1,8 @@
-"""The configuration of a node: one YAML file, which is read and checked once at the start.
+"""Node configuration: a YAML file and environment variables, validated once at startup.
 
-`load` reads the file, and `build` makes the same `Config` from a mapping, for tests and the
-simulator. A `Config` never changes. Its sections are handed to the parts of the node that need
-them.
-
-If anything is wrong with the file, a `ConfigError` is raised. Its text is one line with the file,
-the key, the problem and what would be right. `conf/node.yaml` explains every key.
+`load` reads the file. `build` creates the same immutable `Config` from a mapping, for tests and the
+simulator. Errors are one-line `ConfigError`s with the file, the key, the problem and the fix.
+`conf/node.yaml` documents every key.
 """
 
 from dynamo.config.parsing import build

@@ -1,9 +1,8 @@
-"""The certificates that a node shows to clients if it was not given one.
+"""Generates the TLS certificates that a node presents to clients when none is configured.
 
-All members derive the same certificate authority (CA) from the cluster's secret, and sign their own
-certificates with it. So a client that trusts this CA can talk to every node. The CA has another key
-than the one for members (`dynamo.kernel.wire.member_certificates`), because clients must not pass
-for members. It is an elliptic curve that browsers know.
+All members derive the same CA from the cluster secret, so a client that trusts it can use every
+node. Its key differs from the members' CA (`dynamo.kernel.wire.member_certificates`), so that
+clients cannot impersonate members. It uses P-256, which browsers support.
 """
 
 from __future__ import annotations
@@ -46,10 +45,7 @@ def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
 
 
 def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> CertificateWithKey:
-    """Return a new certificate for a node that clients reach under these host names and addresses.
-
-    `now` is in seconds since the epoch.
-    """
+    """Issue a server certificate for these host names and addresses. `now` is Unix time."""
     authority_key = _authority_key(secret, cluster)
     key = ec.generate_private_key(CURVE)
     today = datetime.fromtimestamp(now, UTC)
@@ -119,10 +115,9 @@ def _authority_key(secret: str, cluster: str) -> ec.EllipticCurvePrivateKey:
 
 
 def _general_names(host: str) -> list[x509.GeneralName]:
-    """Return an address or a host name as it stands in a certificate.
+    """Return the subject alternative names for a host, or none if it is invalid.
 
-    The list is empty for names that no client can use. S3 clients may put the name of a bucket in
-    front of a host name.
+    Host names also get a wildcard, for virtual-hosted-style S3 requests.
     """
     try:
         return [x509.IPAddress(ipaddress.ip_address(host))]

@@ -1,10 +1,10 @@
-"""The name that `dynamo init` gives a cluster, if the user gives none.
+"""Generates and discovers default cluster names.
 
-A configuration without a name means the cluster `demo`. So `dynamo init` writes any other name into
-the file. Only a new node whose seeds have a derived name takes that one, and stores it.
+An unnamed configuration means the cluster `demo`, so `dynamo init` writes any other name into the
+file. As an exception, a new node adopts and stores its seeds' generated name.
 
-The name of a new cluster is derived from its secret. So a node that joins with the secret alone can
-guess the name, and check it against a member's certificate. Members never tell it to strangers.
+The name is derived from the cluster secret. Members never reveal it to unauthenticated peers, but a
+joining node can derive it and verify it against a member's certificate.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dynamo.kernel.settings import Address, ClusterConfig
 from dynamo.kernel.wire.member_certificates import authority
 
 ADOPTED = "adopted_name"
-"""The file in the folder of secrets with the name that a node has taken from its seeds."""
+"""The file under `secrets/` with the cluster name adopted from the seeds."""
 
 _COLOURS = (
     "amber azure birch bronze cedar chalk cobalt copper coral crimson ebony fern flint golden "
@@ -37,14 +37,14 @@ _PLACES = (
 
 
 def derive_name(text: str) -> str:
-    """Return a name such as "amber-harbour". It tells ten bits of a hash of `text`, and no more."""
+    """Return a name such as "amber-harbour". It reveals only ten bits of a hash of `text`."""
     digest = hashlib.blake2b(text.encode(errors="replace"), person=b"cluster name").digest()
     lists = (_COLOURS.split(), _PLACES.split())
     return "-".join(words[byte % len(words)] for words, byte in zip(lists, digest, strict=False))
 
 
 def ask_name(seeds: Sequence[Address], secret: str) -> str | None:
-    """Return the name of the seeds' cluster, or None if they neither tell nor confirm one.
+    """Return the seeds' cluster name, or None if it cannot be determined.
 
     `secret` is "" if the cluster may have none. This blocks for a few seconds at most.
     """
@@ -55,10 +55,10 @@ def ask_name(seeds: Sequence[Address], secret: str) -> str | None:
 
 
 def adopt_name(config: Config, host_name: str) -> Config:
-    """Return the configuration with the derived name of its seeds' cluster, if it names none.
+    """Let a new node without a cluster name adopt its seeds' generated name.
 
-    So a file that names no cluster still joins one that `dynamo init` has begun. Only a new node
-    asks. Raise `ConfigError` if the name cannot be stored.
+    This lets an unnamed configuration join a cluster created by `dynamo init`. Raise `ConfigError`
+    if the name cannot be stored.
     """
     seeds, folder = other_seeds(config), config.node.data_dir
     if seeds and config.cluster.name == ClusterConfig().name and not (folder / "store").exists():
@@ -69,7 +69,7 @@ def adopt_name(config: Config, host_name: str) -> Config:
 
 
 def with_adopted_name(config: Config) -> Config:
-    """Return the configuration with the name that its node has once taken from its seeds."""
+    """Apply the previously adopted cluster name, if any."""
     is_default = config.cluster.name == ClusterConfig().name
     name = SecretFolder(config.node.data_dir).read(ADOPTED) if is_default else None
     if not isinstance(name, str):

@@ -1,4 +1,4 @@
-"""The cores and the memory that `node.processes: auto` may use, and the own core of a process."""
+"""CPU and memory limits for `node.processes: auto`, and CPU pinning."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ from pathlib import Path, PurePosixPath
 
 
 def count_cores(root: Path = Path("/")) -> int:
-    """Return the cores that the affinity and the control groups of this process allow.
+    """Return the number of cores allowed by CPU affinity and cgroup quotas, rounding halves down.
 
-    A part of a core counts only if it is more than half of one. Only Linux spreads connections over
-    several processes, so other systems get 1. Tests give another `root` for `/proc` and `/sys`.
+    Only Linux balances connections across processes, so other systems get 1. Tests override `root`.
     """
     if sys.platform != "linux":
         return 1
@@ -22,16 +21,16 @@ def count_cores(root: Path = Path("/")) -> int:
 
 
 def find_own_core(allowed: Set[int], processes: int, index: int) -> int | None:
-    """Return the core that the process with this `index` should stay on, or None for any.
+    """Return the core to pin process `index` to, or None for no pinning.
 
-    The threads of a process take turns, because Python runs one at a time. On one core they share
-    its caches, and do not interrupt another process. With cores to spare, Linux chooses better.
+    The GIL serializes a process's threads, so on one core they share caches without disturbing
+    other processes. With spare cores, the Linux scheduler does better.
     """
     return sorted(allowed)[index] if index < processes == len(allowed) else None
 
 
 def find_memory_limit(root: Path = Path("/")) -> int | None:
-    """Return the bytes of memory that the control groups of this process allow, or None for any."""
+    """Return this process's cgroup memory limit in bytes, or None if unlimited."""
     limits = []
     for folder in _group_folders(root, "memory"):
         for name in ("memory.max", "memory.limit_in_bytes"):
@@ -41,7 +40,7 @@ def find_memory_limit(root: Path = Path("/")) -> int | None:
 
 
 def find_limited_groups(root: Path = Path("/")) -> list[Path]:
-    """Return the folders of the control groups that limit the processor time of this process."""
+    """Return the directories of the cgroups that limit this process's CPU time."""
     return [folder for folder, _ in _quotas(root)]
 
 
@@ -58,13 +57,13 @@ def _quotas(root: Path) -> Iterator[tuple[Path, float]]:
 
 
 def _group_folders(root: Path, controller: str) -> Iterator[Path]:
-    """Yield the folders of the control groups of this process, and of those above them."""
+    """Yield the directories of this process's cgroups and their ancestors."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
     except (OSError, UnicodeError):
         return
     for _, controllers, path in (line.split(":", 2) for line in lines):
-        # Version 1 has a tree for each controller. Version 2 has one for all, and names none.
+        # cgroup v1 has one hierarchy per controller; v2 has a single unnamed one.
         if not controllers or controller in controllers.split(","):
             group = PurePosixPath(path.lstrip("/"))
             for each in (group, *group.parents):

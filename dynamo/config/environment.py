@@ -1,4 +1,4 @@
-"""Settings from environment variables, which take the place of those in the file.
+"""Environment variables that override the configuration file.
 
 So one file, or one container image, can serve all nodes of a cluster. The variable of the key
 `listen.api` is DYNAMO_LISTEN_API, and so on. DYNAMO_EVENTS_WEBHOOKS_NAME_URL is the URL of a
@@ -25,7 +25,7 @@ from dynamo.text.decoding import unquote
 SOURCE = "environment"
 PREFIX = "DYNAMO_"
 SECRETS = "DYNAMO_CLUSTER_SECRETS"
-"""The variable for a list of secrets. One secret alone may have commas and brackets."""
+"""A list of secrets needs its own variable, because a secret may contain commas and brackets."""
 
 
 def variable_of(key: str) -> str:
@@ -63,10 +63,9 @@ def key_of(variable: str) -> str:
 
 
 def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[Any, Any]:
-    """Return the sections of a file with the settings from `environ` in place of their own.
+    """Return `values` with the overrides from `environ` applied.
 
-    Raise `ConfigError` for a variable that begins with DYNAMO_, sets nothing and is used nowhere,
-    because it is probably misspelled.
+    An unknown, unreferenced DYNAMO_ variable is probably misspelled, and raises `ConfigError`.
     """
     _refuse_unknown(environ, only_used(values, environ))
     merged, given = dict(values), given_variables(environ)
@@ -75,7 +74,7 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
         told = _copy_section(merged, sections)
         if told is not None:
             told[field] = _value(variable, key, str(environ[variable]))
-            # A secret and a file with the secret are two ways to give the same.
+            # KEY and KEY_file are alternatives, so overriding one removes the other.
             other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
             if key.removesuffix(field) + other not in given.values():
                 told.pop(other, None)
@@ -83,7 +82,7 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
 
 
 def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
-    """Return the parts of a key. A webhook has the name under which `values` know it already."""
+    """Split a dotted key. A webhook name keeps the spelling that it has in `values`."""
     if not key.startswith(f"{webhooks.SECTION}."):
         return [*key.split(".")]
     name, _, field = key.removeprefix(f"{webhooks.SECTION}.").rpartition(".")
@@ -96,9 +95,9 @@ def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
 
 
 def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | None:
-    """Put a copy of a section into `values`, and return the copy. It may be inside other sections.
+    """Replace the nested section at path `names` with a copy, and return the copy.
 
-    Return None if it is no mapping, because then it is refused later.
+    Return None if it is not a mapping; validation rejects that later.
     """
     for name in names:
         told = values.get(name) or {}
@@ -110,7 +109,7 @@ def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | 
 
 
 def _value(variable: str, key: str, text: str) -> object:
-    """Return the value that the file would have for this text. It may still be invalid."""
+    """Convert a variable's text to a configuration value, without validating it."""
     if variable == SECRETS:
         if not isinstance(secrets := read_value(text), list):
             raise ConfigError(key, """is not a list; write it like '["NEW", "OLD"]'""")
@@ -126,15 +125,15 @@ def _value(variable: str, key: str, text: str) -> object:
 
 
 def is_exact(key: str) -> bool:
-    """Return True if blanks and quotes around the variable of a key are part of its value.
+    """Return True if whitespace and quotes in this key's variable are part of the value.
 
-    A node may have run with such a name or secret. But it has never found such a file to read.
+    An existing node may depend on such a name or secret. Such an input file path never worked.
     """
     return is_text(key) and (key == "log.audit" or not is_file(key))
 
 
 def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
-    """Return the error with the variable that set its key, or else with its line in `source`."""
+    """Add the error's origin: the variable that set the key, or its line in `source`."""
     if error.source != UNKNOWN_SOURCE:
         return error
     keys = {variable: key_of(variable) for variable in sorted(environ) if environ[variable]}
@@ -159,7 +158,7 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
         if value.value and not is_secret(error.key) and problem.startswith(f"{shown(read)} is "):
             line = value.start_mark.line + 1
             if not isinstance(read, str):
-                # YAML reads `no` as false and `010` as 8. The user looks for what was typed.
+                # YAML reads `no` as false and `010` as 8, so quote the original text.
                 problem = value.value[:60] + problem.removeprefix(shown(read))
             break
     used = [name for value in written.values for name, _ in VARIABLE.findall(value.value)]
@@ -183,7 +182,7 @@ def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def only_used(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that a configuration names, and no others."""
+    """Return only the variables that the configuration references as `${NAME}`."""
     used = {name for _, text in find_templates(values) for name, _ in VARIABLE.findall(text)}
     return {name: text for name, text in environ.items() if name in used}
 

@@ -1,6 +1,6 @@
 """The changes that open a node to other machines, with a secret, TLS and keys.
 
-No file has to be encrypted anew. Encrypted files depend on the cluster's sealing key, which the
+No file has to be re-encrypted. Encrypted files depend on the cluster's sealing key, which the
 node puts under the new secret by itself (`dynamo.features.encryption.sealing_keys`).
 """
 
@@ -63,10 +63,10 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
 
 
 def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> Path | None:
-    """Store the secret if the node needs it, and then the configuration.
+    """Write the secret, if needed, and then the configuration.
 
-    Return the path of a copy of the former file, or None if the file stays as it is. Raise
-    `OSError` or `ConfigError` if something cannot be written.
+    Return the path of the old file's backup, or None if the file is unchanged. Raise `OSError` or
+    `ConfigError` on write errors.
     """
     assert config.file is not None
     file = config.file.resolve()

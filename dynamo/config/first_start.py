@@ -1,13 +1,11 @@
-"""Preparations of a node that other machines can reach, so that it is safe without configuration.
+"""Secure defaults for a node that other machines can reach.
 
-- A new node that starts a cluster makes the cluster's secret and an admin token
-  (`dynamo.config.secret_folder`).
-- A new node that joins others needs the secret of their cluster. If that cluster runs without one,
-  or with a weak one, the node does the same (`dynamo.config.seed_inquiry`).
-- A node that was used before starts as it did then. Its log says what is missing.
+- A new node that bootstraps a cluster generates the cluster secret and an admin token.
+- A new node that joins needs the cluster's secret. A missing or weak secret is accepted only if the
+  cluster is already running that way (`dynamo.config.seed_inquiry`).
+- An existing node starts as before, and logs security warnings.
 
-If only this machine can reach a node, none of this happens. `dynamo.features.access.setup` does
-what has to wait until the node has joined.
+Loopback-only nodes skip all this. `dynamo.features.access.setup` does the steps after joining.
 """
 
 from __future__ import annotations
@@ -29,10 +27,10 @@ from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import authority
 
 MEMBERS = "members.pem"
-"""The file in the folder of secrets that a node has as soon as it uses a secret."""
+"""The members' CA file under `secrets/`, written as soon as the node uses a secret."""
 
 OPEN_ACCESS = "open_access"
-"""The file in the folder of secrets of a node that has joined a cluster without access keys."""
+"""The marker file under `secrets/` of a node that joined a cluster without access keys."""
 
 OPEN_ACCESS_TEXT = (
     "This node has joined a cluster without keys. The setting `access` comes first.\n"
@@ -41,7 +39,7 @@ OPEN_ACCESS_TEXT = (
 
 @attrs.frozen
 class Preparation:
-    """The configuration with the secrets that were made or found."""
+    """The configuration, together with the secrets generated or loaded at startup."""
 
     config: Config
 
@@ -53,29 +51,26 @@ class Preparation:
     """True if the configuration names no other node that this one could join."""
 
     shared_admin_token: str = attrs.field(default="", repr=False)
-    """The admin token that all members should accept, "" if this node does not decide on it."""
+    """The admin token that all members should accept, or "" if this node does not set it."""
 
     spare_admin_token: str = attrs.field(default="", repr=False)
     """The admin token to use if the cluster turns out to have none. It is not stored yet."""
 
     folder: SecretFolder | None = None
-    """The place for the first access key, None for a node without a real disk."""
+    """Where the first access key is stored. None for a node without a real disk."""
 
     rotated: RotatedSecrets = attrs.field(factory=RotatedSecrets)
 
     configured_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
-    """The secrets as the settings have them. A rotation leaves them behind."""
+    """The secrets in the configuration, which a rotation may have superseded."""
 
     @property
     def host_directory(self) -> Path:
-        """The data directory of the host's first process. It has what belongs to the whole host."""
+        """The primary process's data directory, which holds the host-wide files."""
         return (self.folder or self.config.node).data_dir
 
     def refresh(self) -> Preparation:
-        """Return the preparation with the secrets that the cluster has changed to since.
-
-        A process that its supervisor starts again needs them. Raise `ConfigError`.
-        """
+        """Reload rotated secrets for a restarted process. May raise `ConfigError`."""
         rotated = self.rotated if self.folder is None else self.folder.read_rotated()
         if rotated == self.rotated:
             return self
@@ -89,10 +84,10 @@ def prepare(
     random_bytes: Callable[[int], bytes],
     ask: Callable[[Iterable[Address], str], SeedNews] = ask_seeds,
 ) -> Preparation:
-    """Return the configuration with all secrets that the node needs.
+    """Load or generate all secrets that the node needs.
 
-    `random_bytes` returns random bytes of the operating system. `ask` asks seeds about the cluster
-    of a name. Raise `ConfigError` if the node must not start with the secret that it has.
+    `random_bytes` must be cryptographically secure. `ask` probes the seeds. Raise `ConfigError` if
+    the secret is missing or too weak.
     """
     folder = SecretFolder(config.node.data_dir)
     is_new = _is_new(config.node.data_dir)
@@ -121,7 +116,7 @@ def prepare(
             admin_token = new_secret(random_bytes)
             folder.write("admin", f"{admin_token}\n")
         else:
-            # Nodes that start together may have no first one. Or nobody needed a token until now.
+            # The cluster may have no token yet, if its nodes started together or never needed one.
             spare = new_secret(random_bytes)
     assert admin_token is None or isinstance(admin_token, str)
     _prepare_members(config, folder)
@@ -132,7 +127,7 @@ def prepare(
 
 
 def _prepare_members(config: Config, folder: SecretFolder) -> None:
-    """Note that the node has a secret. Raise `ConfigError` if `cluster.tls` lacks one."""
+    """Record that the node has a secret. Raise `ConfigError` for `cluster.tls` without one."""
     cluster = config.cluster
     if cluster.secrets and not cluster.sends_open:
         store_member_authorities(folder, cluster.secrets, cluster.name)
@@ -143,7 +138,7 @@ def _prepare_members(config: Config, folder: SecretFolder) -> None:
 
 
 def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], cluster: str) -> None:
-    """Write the file that an operator needs who begins to sign the certificates of members."""
+    """Write the members' CA file, which operators need when migrating to their own CA."""
     folder.write(MEMBERS, b"".join(authority(secret, cluster) for secret in secrets).decode())
 
 
@@ -155,10 +150,9 @@ def _is_new(where: Path) -> bool:
 
 
 def with_secret(config: Config) -> Config:
-    """Return the configuration with the secret that the node has made, unless it has another one.
+    """Apply the effective cluster secret: the configured or stored one, or its rotated successor.
 
-    A secret that the cluster has rotated gives way to its successor. Raise `ConfigError` if a file
-    with secrets cannot be used.
+    Raise `ConfigError` if a secret file is unusable.
     """
     folder = SecretFolder(config.node.data_dir)
     secret = config.cluster.secret or folder.read("cluster")
@@ -175,13 +169,13 @@ def other_seeds(config: Config) -> list[Address]:
 
 
 def _is_secret_settled(config: Config) -> bool:
-    """Return True if a node has a strong secret, or its operator has said that it needs none."""
+    """Return True if the secret is strong or explicitly disabled."""
     cluster = config.cluster
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
 def _require_safety(config: Config, news: SeedNews) -> None:
-    """Raise `ConfigError` unless a new node without a strong secret joins a cluster that runs."""
+    """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
     secrets = config.cluster.secrets
     if news.is_running if secrets else news.has_no_secret:
         return

@@ -89,7 +89,7 @@ def check_twistd_paths(options: Mapping[str, Any]) -> None:
 
 
 def _resolve(address: Address) -> Address:
-    """Return the IP address of a host name. IPv4 comes first, because other nodes do the same."""
+    """Resolve a host name, preferring IPv4 as other nodes do."""
     found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     found.sort(key=lambda info: info[0] != socket.AF_INET)
     return Address(str(found[0][4][0]), address.port)

@@ -1,7 +1,7 @@
-"""The configuration of each member of a host, made from the configuration of the host.
+"""Derives each process's configuration from the host's.
 
-The first member has the host's name, data directory and cluster port. So a node with one process
-is that member and nothing else. The others get their own, and join through the first.
+The primary process uses the host's name, data directory and cluster port. The others get their own,
+and use the primary as their seed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def member_directory(data_dir: Path, index: int) -> Path:
 
 
 def shift_port(address: Address, steps: int) -> Address:
-    """Return the cluster address that is so many steps above the first one of a host."""
+    """Return `address` with its port increased by `steps` times `PORT_STEP`."""
     return address._replace(port=address.port + steps * PORT_STEP)
 
 

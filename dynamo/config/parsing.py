@@ -1,4 +1,4 @@
-"""Turns the mapping in a configuration file into a checked `Config`.
+"""Converts a parsed configuration file into a validated `Config`.
 
 The checks run in this order: unknown keys, units, missing keys, addresses, types, values, and
 values that do not go together. Only the first error is reported.
@@ -38,7 +38,7 @@ from dynamo.text.decoding import has_variable
 from dynamo.text.values import Misread, describe_type, read_values
 
 PROCESS_BYTES = 100 * 1024**2
-"""Memory that `auto` reckons with for each process and for their supervisor, besides bodies."""
+"""The memory that `auto` budgets per process and for the supervisor, excluding request bodies."""
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
@@ -46,7 +46,7 @@ _SECTIONS = {
     if any(key.startswith(f"{section.name}.") for key in RULES)
 }
 _INNER = {"cluster.tls": tuple(field.name for field in msgspec.structs.fields(MemberTlsConfig))}
-"""Sections inside another one, which is before the dot."""
+"""The keys of nested sections."""
 
 _INVISIBLE = "has an invisible character; type the key and the spaces before it again"
 _ACCESS = ("open", "keys")
@@ -127,7 +127,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
 
 
 def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
-    """Put numbers, choices and lists in place of the texts that spell them. Return `access` so."""
+    """Convert strings in `sections` to their field types in place. Return `access` converted."""
     try:
         read = read_values({**sections, "access": access}, describe_type(Config))
     except Misread as error:
@@ -148,7 +148,7 @@ def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
 
 
 def _read_folders(given: object, base: Path) -> list[Path]:
-    """Return the folders of `node.disks`. One variable may hold them all, between commas."""
+    """Parse `node.disks`, given as a list or a comma-separated string."""
     texts = [part.strip() for part in given.split(",")] if isinstance(given, str) else given or []
     if not isinstance(texts, list | tuple) or not all(
         isinstance(text, str | Path) and str(text) and RULES["node.data_dir"].accepts(text)
@@ -159,12 +159,12 @@ def _read_folders(given: object, base: Path) -> list[Path]:
 
 
 def _split_entry(entry: object) -> list[object]:
-    """Return the entries in a text such as "a:7001, b:7001", as one variable may hold them."""
+    """Split a list given as one string, such as "a:7001, b:7001"."""
     return [*re.findall(r"[^\s,;]+", entry)] if isinstance(entry, str) else [entry]
 
 
 def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
-    """Replace `auto` by a number. Raise the default of the memory if the processes need more."""
+    """Resolve `node.processes: auto`, and scale the default memory limit to the process count."""
     given = limits.get("memory_bytes")
 
     def for_bodies(count: int) -> int:
@@ -275,7 +275,7 @@ def _address(key: str, value: object) -> Address:
 
 
 def _advise_address(key: str, value: object) -> str:
-    """Return how to correct an address with one of the usual mistakes, or ""."""
+    """Suggest a correction for a malformed address, or return ""."""
     port = _USUAL_PORTS[key.partition(".")[2]]
     if isinstance(value, Mapping):
         return "write no space after its colon"

@@ -1,7 +1,7 @@
-"""The file `restart` in a data directory, which asks the running node to start again.
+"""The marker file `restart` in a data directory, which makes the running node restart.
 
-`dynamo expand` makes it after it has changed the configuration. A file needs no process id, and
-works wherever the node runs: in a terminal, as a service, in a container. The node deletes it.
+`dynamo expand` creates it and the node deletes it. Unlike a signal, a file needs no process id, and
+also works for services and containers.
 """
 
 from __future__ import annotations
@@ -9,16 +9,15 @@ from __future__ import annotations
 from pathlib import Path
 
 LOOK_S = 1.0
-"""Seconds between two looks of a node for the file."""
+"""The interval at which a node polls for the marker file."""
 
 
 def request_restart(data_dir: Path) -> None:
-    """Ask the node of a data directory to start again. Raise `OSError` if that is not possible."""
+    """Create the marker file. May raise `OSError`."""
     (data_dir / "restart").touch()
 
 
 def is_restart_requested(data_dir: Path) -> bool:
-    """Return True if no node has taken the request yet."""
     return (data_dir / "restart").exists()
 
 

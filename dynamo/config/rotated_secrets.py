@@ -1,7 +1,7 @@
-"""The secrets that a node has since `dynamo secret rotate`, in the file `secrets/rotated`.
+"""The file `secrets/rotated`, which records the result of `dynamo secret rotate`.
 
-The configuration may be out of a node's reach, as an environment variable is. So this file says
-which secrets stand in the place of a configured one.
+A node cannot always update its configuration (environment variables, for example), so this file
+maps configured secrets to their replacements.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ import msgspec
 
 
 class RotatedSecrets(msgspec.Struct, frozen=True):
-    """The content of the file. Without a file, all fields are empty."""
+    """The contents of `secrets/rotated`. All fields are empty if the file is missing."""
 
     secrets: tuple[str, ...] = ()
-    """The accepted secrets, the one that the node uses first."""
+    """The accepted secrets, active one first."""
 
     former: tuple[str, ...] = ()
-    """The secrets that were or are being given up, the latest first."""
+    """Retired or retiring secrets, newest first."""
 
     for_clients: str = ""
-    """The secret behind the authority that clients trust, "" if that is the one in use."""
+    """The secret of the CA that clients trust, or "" if it is the active secret."""
 
     linked: tuple[str, ...] = ()
-    """The secrets between that one and the current one. Clients may have one of their CAs."""
+    """The secrets between `for_clients` and the active one. Clients may trust their CAs."""
 
     def __repr__(self) -> str:
         return "RotatedSecrets(...)"
 
     def apply(self, configured: Sequence[str | None]) -> tuple[str | None, ...]:
-        """Return the secrets of a node with these configured ones."""
+        """Replace any retired secret in `configured` with the current secrets."""
         found = (self.secrets if each in self.former else (each,) for each in configured)
         return tuple(dict.fromkeys(secret for each in found for secret in each))
 
     def certificate_secrets(self, secrets: Sequence[str]) -> tuple[str, ...]:
-        """Return the secrets behind the authorities for clients, the one that signs first."""
+        """Return the secrets of the client-facing CAs, signing CA first."""
         return tuple(dict.fromkeys(filter(None, (self.for_clients, *self.linked, *secrets))))

@@ -16,7 +16,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.settings import Bytes, Seconds, Settings
 
 KEEP_S = 7 * 86400.0
-"""Seconds for which the reader of a feed may stay away, unless the operator sets another time."""
+"""The default change feed retention."""
 
 UNKNOWN_SOURCE = "configuration"
 
@@ -37,34 +37,34 @@ class ConfigError(DynamoError):
 
 
 class LifecycleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `lifecycle`: the rules by which S3 clients let old files expire."""
+    """The section `lifecycle`: timing of S3 lifecycle rules."""
 
     day_seconds: Seconds = 86400.0
     """Length of a day in the rules. Only tests shorten it, because they cannot wait for days."""
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
-    """A receiver of events, as the configuration describes it."""
+    """A webhook endpoint defined in the configuration."""
 
     url: str
 
     token: str = ""
-    """The password in the header `Authorization` of each request."""
+    """The token sent in the `Authorization` header."""
 
     secret: str = ""
     """The key with which each request is signed."""
 
     ca: str = ""
-    """The authorities to trust in place of the system's, in the PEM format."""
+    """CA certificates in PEM that replace the system trust store."""
 
     records_per_request: int = 1
     """Many receivers read only the first record, because S3 never sends a second one."""
 
     requests_at_once: int = 8
-    """The limit for each member, for all buckets together. A slow receiver gets fewer."""
+    """The maximum concurrent requests per member, across all buckets. Slow receivers get fewer."""
 
     timeout: float = 10.0
-    """Seconds that the receiver has for its answer."""
+    """The response timeout in seconds."""
 
     def __repr__(self) -> str:
         # A log line or a traceback must not show a secret, and the URL may be one.
@@ -72,7 +72,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proxies(msgspec.Struct, frozen=True):
-    """`http_proxy`, `https_proxy` and `no_proxy`. A wrong one stops deliveries, but no node."""
+    """`http_proxy`, `https_proxy` and `no_proxy`. Invalid values fail deliveries, not startup."""
 
     http: str = ""
     https: str = ""
@@ -80,7 +80,7 @@ class Proxies(msgspec.Struct, frozen=True):
 
     @classmethod
     def read(cls, environ: Mapping[str, str]) -> Proxies:
-        """Return the proxies of an environment. A name in small letters wins, as for curl."""
+        """Read the proxy variables. Lower-case names take precedence, as in curl."""
         names = ("http_proxy", "https_proxy", "no_proxy")
         return cls(*(environ.get(name, environ.get(name.upper(), "")).strip() for name in names))
 
@@ -89,10 +89,10 @@ class Proxies(msgspec.Struct, frozen=True):
 
 
 class EventsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The section `events`: the feeds of changes, and the webhooks that buckets may use."""
+    """The section `events`: change feeds and webhooks."""
 
     keep_seconds: Seconds = KEEP_S
-    """Time for which the reader of a feed may stay away."""
+    """The change feed retention: how far a consumer may fall behind."""
 
     webhooks: dict[str, Webhook] = {}
     """The webhooks by name. `dynamo.config.webhooks` reads them."""
@@ -120,10 +120,10 @@ class LogConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """A file that gets a copy of the audit log, or None."""
 
     audit_bytes: Bytes = 200 * 1000**2
-    """Room for the audit log in the data directory. With 0 it keeps none."""
+    """The size limit of the audit log in the data directory. 0 disables it."""
 
     audit_scope: Literal["changes", "all"] = "changes"
-    """Record only deletes, refusals and changes of keys, buckets and the ring, or all requests."""
+    """`changes` records only deletes, denied requests, and key, bucket and ring changes."""
 
 
 class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -139,17 +139,16 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     keys are needed if other machines can reach the node (`is_exposed`)."""
 
     proxies: Proxies = Proxies()
-    """The proxies for webhooks and mirrors, from `https_proxy` and its kin. They are no setting."""
+    """The proxies for webhooks and mirrors. This and the following fields are not settings."""
 
     file_with_secrets: Path | None = None
-    """The file that this was read from, if it has a secret in it. It is no setting."""
+    """The configuration file, if it contains a literal secret."""
 
     file: Path | None = None
-    """The file that this was read from. It is no setting."""
+    """The configuration file."""
 
     doubts: tuple[str, ...] = ()
-    """Sentences about values that look like typing mistakes (`dynamo.config.suspicious_values`).
-    They are no setting."""
+    """Warnings about probable typos (`dynamo.config.suspicious_values`)."""
 
     verbatim: tuple[str, ...] = ()
-    """The keys that were read as before 0.4.0 (`dynamo.config.verbatim`). They are no setting."""
+    """The keys that keep their pre-0.4.0 parsing (`dynamo.config.verbatim`)."""

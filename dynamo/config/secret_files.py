@@ -1,7 +1,6 @@
-"""Secrets that are in files of their own, so that the configuration can be shown to others.
+"""Reads the `*_file` settings, which keep secrets out of the configuration file.
 
-A file has one secret. If it has several lines, each of them is a secret of a list, as in
-`cluster.secret`. The line `null` stands for no secret.
+A file has one secret per line; only `cluster.secret` allows several. `null` means no secret.
 """
 
 from __future__ import annotations
@@ -27,8 +26,7 @@ _KEYS = ("cluster.secret", "cluster.admin_token", "cluster.metrics_token", "boot
 
 
 def read_secrets(config: Config) -> Config:
-    """Return the configuration with the secrets from its files. Raise `ConfigError` if one cannot
-    be used."""
+    """Load the `*_file` secrets into the configuration, or raise `ConfigError`."""
     for key in _KEYS:
         path = _file_of(config, key)
         if path is None:
@@ -56,7 +54,7 @@ def _file_of(config: Config, key: str) -> Path | None:
 
 
 def find_marked(config: Config) -> Iterator[str]:
-    """Yield the keys of the cluster whose files with secrets begin with a byte order mark."""
+    """Yield the `cluster.*_file` keys whose files start with a byte order mark."""
     for key in _KEYS:
         if key.startswith("cluster.") and has_mark(_file_of(config, key)):
             yield f"{key}_file"
@@ -83,7 +81,7 @@ def read_secret(
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX)
     try:
-        # Random bytes with a zero among them have always been a secret.
+        # For compatibility, valid UTF-8 with NUL bytes is used as is.
         is_raw = keeps_mark or (b"\0" in data and _is_utf8(data))
         text = data.decode() if is_raw else decode_text(data)
     except ValueError:
@@ -103,7 +101,7 @@ def _is_utf8(data: bytes) -> bool:
 
 
 def has_secrets(values: Any) -> bool:
-    """Return True if a part of a configuration has a secret itself, and not in another file."""
+    """Return True if a configuration mapping contains a literal secret."""
     return isinstance(values, Mapping) and any(
         (is_secret(str(key)) and _is_written_out(value)) or has_secrets(value)
         for key, value in values.items()
@@ -117,11 +115,11 @@ def _is_written_out(secret: object) -> bool:
 
 
 def files_open_to_others(config: Config) -> Iterator[Path]:
-    """Yield the files with secrets that every user of this machine can read."""
+    """Yield the world-readable files that contain secrets."""
     paths = [_file_of(config, key) for key in _KEYS]
     for path in (*paths, config.tls.key, config.cluster.tls.key, config.file_with_secrets):
         try:
             if path is not None and path.stat().st_mode & stat.S_IROTH:
                 yield path
         except OSError:
-            continue  # It was there at the start, and is not needed any more.
+            continue  # The file was only needed at startup.

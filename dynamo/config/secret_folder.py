@@ -1,4 +1,4 @@
-"""The folder `secrets` in a data directory, with the secrets that a node has made by itself.
+"""The `secrets` directory within a data directory, which holds a node's generated secrets.
 
     cluster        the secret that all members share
     rotated        the secrets since `dynamo secret rotate` (`dynamo.config.rotated_secrets`)
@@ -11,10 +11,10 @@
     ca.pem         the certificate authority that clients of this cluster can trust
     members.pem    the authority that members trust, unless the operator signs their certificates
 
-Only the user of the node can read the folder. The node reads the files at each start, so an
+Only the node's user can read the directory. The node reads the files at each start, so an
 operator can change them (docs/guides/security.md).
 
-The file `needs_secret` lies beside the folder. If the whole folder is lost, it still says that the
+The file `needs_secret` is outside the directory, so even after its loss the node knows that the
 cluster has a secret.
 """
 
@@ -42,26 +42,25 @@ MARK_TEXT = "This node has had the secret of its cluster, and does not start wit
 
 
 def new_secret(random_bytes: Callable[[int], bytes]) -> str:
-    """Return a random text that nobody can guess, and that needs no quotes in a shell."""
+    """Generate a random secret that needs no shell quoting."""
     text = base64.urlsafe_b64encode(random_bytes(SECRET_BYTES)).decode().rstrip("=")
-    # Some commands would take a text that begins with a hyphen for an option.
+    # A leading hyphen could be mistaken for a command-line option.
     return text.replace("-", "x", 1) if text.startswith("-") else text
 
 
 @attrs.define
 class SecretFolder:
-    """The folder `secrets` of the data directory `data_dir`, which may not exist yet."""
+    """The `secrets` directory in `data_dir`. Neither needs to exist yet."""
 
     data_dir: Path
 
     @property
     def where(self) -> Path:
-        """The folder."""
         return self.data_dir / "secrets"
 
     @property
     def mark(self) -> Path:
-        """The file that a node has as soon as it uses a secret. It is outside the folder."""
+        """The marker file, outside `secrets/`, that records that the node uses a secret."""
         return self.data_dir / "needs_secret"
 
     def read(self, name: str) -> str | tuple[str | None, ...] | None:
@@ -89,10 +88,7 @@ class SecretFolder:
             raise ConfigError("", f"{path} {error}. {advice}") from None
 
     def write(self, name: str, text: str) -> None:
-        """Write a file durably, which only this user can read. Do nothing if it has this text.
-
-        Raise `ConfigError` if that is not possible.
-        """
+        """Durably write an owner-only file unless it is unchanged. May raise `ConfigError`."""
         self._write(self.where / name, text)
 
     def read_rotated(self) -> RotatedSecrets:
@@ -104,17 +100,18 @@ class SecretFolder:
             raise ConfigError("", problem) from None
 
     def write_rotated(self, rotated: RotatedSecrets) -> None:
-        """Write the file `rotated`, and at the end of a rotation `cluster` too, as `write` does."""
-        if len(rotated.secrets) == 1:  # First, because no start repeats a step that `rotated` has.
+        """Write the file `rotated` and, when a rotation completes, the file `cluster`."""
+        if (
+            len(rotated.secrets) == 1
+        ):  # This comes first, because a step recorded in `rotated` is not repeated after a crash.
             self.write("cluster", f"{rotated.secrets[0]}\n")
         self.write("rotated", json.dumps(msgspec.structs.asdict(rotated)) + "\n")
 
     def delete(self, name: str) -> None:
-        """Delete a file."""
         (self.where / name).unlink(missing_ok=True)
 
     def write_mark(self) -> None:
-        """Note that the cluster has a secret. Raise `ConfigError` if that is not possible."""
+        """Record that the cluster has a secret. Raise `ConfigError` on failure."""
         self._write(self.mark, MARK_TEXT)
 
     def _write(self, path: Path, text: str) -> None:

@@ -1,7 +1,7 @@
-"""An estimate of how hard a secret is to guess.
+"""Estimates the entropy of a secret.
 
-Whoever connects to a node sees a certificate that was made with the cluster's secret. So a stranger
-can try secrets on a machine of their own, as fast as that machine can.
+Anyone who connects to a node sees a certificate derived from the cluster secret, so the secret must
+withstand offline brute force.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ DIFFERENT_CHARS_MIN = 8
 """A text with fewer different characters than this is a pattern and not random."""
 
 BITS_PER_LETTER_OF_WORDS = 2.3
-"""Entropy of a letter if the words are chosen at random from a list of 7776, as with dice."""
+"""The entropy per letter of a Diceware passphrase (7776 words)."""
 
 _ALPHABETS = (
     (frozenset(string.digits), 10),
@@ -26,7 +26,7 @@ _ALPHABETS = (
 
 
 def entropy_bits(secret: str) -> float:
-    """Return the most entropy that a secret of this form can have, in bits."""
+    """Return an upper bound on a secret's entropy, based on its length and alphabet."""
     used = frozenset(secret)
     if len(used) < DIFFERENT_CHARS_MIN:
         return float(len(used))
@@ -39,5 +39,4 @@ def entropy_bits(secret: str) -> float:
 
 
 def is_weak(secret: str) -> bool:
-    """Return True if a stranger could find out the secret by trying."""
     return entropy_bits(secret) < BITS_MIN

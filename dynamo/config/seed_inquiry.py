@@ -1,7 +1,7 @@
-"""Questions that a new node asks its seeds before it starts.
+"""Blocking, unauthenticated probes of the seeds, run before a new node starts.
 
-A new node does not start a cluster that strangers can use. But it may join one that runs already,
-such as one from a release that made no secrets.
+A new node does not bootstrap an insecure cluster, but may join an existing one, such as a cluster
+from a release that generated no secrets.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ T = TypeVar("T")
 
 @attrs.frozen
 class SeedNews:
-    """The state of a cluster, as a stranger sees it."""
+    """What an unauthenticated probe reveals about a cluster."""
 
     is_running: bool = False
-    """True if something answers at the address of a seed."""
+    """True if a seed accepts connections."""
 
     has_no_secret: bool = False
-    """True if a member answers without a secret."""
+    """True if a member accepts peers without a secret."""
 
     has_no_keys: bool = False
-    """True if that member also serves clients without an access key."""
+    """True if the cluster also serves clients without an access key."""
 
 
 def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedNews:
-    """Return what the seeds tell a stranger. This blocks for a few seconds at most."""
+    """Probe the seeds. This blocks for a few seconds at most."""
     told = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
     return max(told, key=attrs.astuple, default=SeedNews())
 
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:
-    """Return the name of the seeds' cluster if one of them tells it without a secret."""
+    """Return the seeds' cluster name, if a seed reveals it without a secret."""
     return next(filter(None, _ask_each(seeds, lambda seed: _told(seed, "cluster_name"))), None)
 
 
@@ -64,7 +64,7 @@ def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
 
 
 def _told(seed: Address, field: str) -> str | None:
-    """Return a field of what a member without a secret says about itself."""
+    """Return a field of a seed's unauthenticated `/peer/hello` response, or None."""
     status, body = _get(seed, "/peer/hello")
     try:
         return str(json.loads(body)[field]) if status == 200 else None
@@ -73,7 +73,7 @@ def _told(seed: Address, field: str) -> str | None:
 
 
 def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
-    """Return True if a seed shows a certificate of this authority, which is in PEM."""
+    """Return True if a seed presents a certificate signed by the PEM CA `authority`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # A member's certificate has its name, and no address.
     context.load_verify_locations(cadata=authority.decode())
@@ -95,7 +95,7 @@ def _ask_each(seeds: Iterable[Address], ask: Callable[[Address], T]) -> list[T]:
 
 
 def serves_everybody(api: Address) -> bool:
-    """Return True if the node at this address for clients asks for no access key."""
+    """Return True if the API at this address requires no access key."""
     return _get(api, "/v1/cluster")[0] == 200
 
 
@@ -110,8 +110,7 @@ def _ask(seed: Address, cluster_name: str) -> SeedNews:
 
 
 def _get(address: Address, path: str) -> tuple[int | None, bytes]:
-    """Return the status and the body of an answer. The status is None if nothing listens, and 0 if
-    the answer is no HTTP."""
+    """Return (status, body). The status is None if connecting fails, and 0 for invalid HTTP."""
     connection, status = HTTPConnection(*address, timeout=PATIENCE_S), None
     try:
         connection.connect()

@@ -45,15 +45,12 @@ def invitation(config: Config) -> str:
 
 
 def credential(secret: str, file: Path | None) -> str:
-    """Return a word for a shell that stands for a secret. With a `file`, it does not show it."""
+    """Return a shell expression for a secret, which reads it from `file` if that is given."""
     return quote(secret) if file is None else f'"$(cat {quote(str(file))})"'
 
 
 def login(preparation: Preparation, variable: str, word: str) -> str:
-    """Return the command that lets `dynamo` use a credential from now on.
-
-    `variable` is the environment variable that `dynamo` reads it from. `credential` makes `word`.
-    """
+    """Return the `dynamo login` command, with `variable` set to the shell expression `word`."""
     words = [f"{variable}={word}", "dynamo", "login", quote(node_url(preparation))]
     if preparation.certificate_secrets:
         words += ["--ca", quote(str(_authority_file(preparation)))]
@@ -61,7 +58,7 @@ def login(preparation: Preparation, variable: str, word: str) -> str:
 
 
 def curl(preparation: Preparation, word: str, method: str, path: str) -> str:
-    """Return the command that sends a request with a key or a token."""
+    """Return a curl command that authenticates with the shell expression `word`."""
     words = ["curl", "-X", method, "-H", f"'Authorization: Bearer '{word}"]
     if not word.startswith(("'", '"')):
         words[-1] = f"'Authorization: Bearer {word}'"
@@ -71,7 +68,7 @@ def curl(preparation: Preparation, word: str, method: str, path: str) -> str:
 
 
 def node_url(preparation: Preparation) -> str:
-    """Return the URL of the node for clients."""
+    """Return the node's API URL."""
     config = preparation.config
     is_secured = bool(preparation.certificate_secrets) or config.tls.cert is not None
     return f"http{'s' if is_secured else ''}://{config.advertise.api}"

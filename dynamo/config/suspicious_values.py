@@ -1,8 +1,7 @@
-"""Values that are valid, but most likely not what their author meant.
+"""Detects configuration values that are valid but probably typos.
 
-A new node refuses them. A node with data has run with them before, and its data may lie under the
-mistyped name. So it starts as it did, and its log warns. Single quotes in the file say that a
-value is meant as it stands.
+A new node rejects them. An existing node only warns, because its data may depend on the mistyped
+value. Single quotes in the file mark a value as intentional.
 """
 
 from __future__ import annotations
@@ -46,9 +45,9 @@ def find_doubts(
     keys: Mapping[str, Written],
     environ: Mapping[str, str],
 ) -> Iterator[ConfigError]:
-    """Yield an error for each doubtful value among the `keys` of the file and in `environ`.
+    """Yield an error for each suspicious value in the file's `keys` or in `environ`.
 
-    `values` has both, before their variables are replaced.
+    `values` is the merged configuration before variable expansion.
     """
     yield from _doubt_retentions(values, environ)
     variables = given_variables(environ).items()
@@ -84,7 +83,7 @@ def _doubt_retentions(
 
 
 def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
-    """Return what is doubtful about a value in the file, or ""."""
+    """Return why a YAML scalar looks like a typo, or ""."""
     start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
     if key == "node.data_dir" and kind == "str" and not value.value:
         return "is empty, which means the directory of this file; name a directory"
@@ -106,7 +105,7 @@ def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
 
 
 def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
-    """Return what is doubtful about the value of a key, or ""."""
+    """Return why a string value looks like a typo, or ""."""
     if not is_text(key):
         return ""
     rules = [*more, *_OF_TEXTS]

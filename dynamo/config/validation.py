@@ -36,14 +36,13 @@ from dynamo.text.values import Misread
 NAME_BYTES_MAX = 128
 PARTITIONS_MAX = 1 << 16
 MEMORY_BYTES_MIN = 32 * 1024 * 1024
-"""Less memory than this could not hold a few chunks and a batch of records from another node.
-Each process of a host needs so much."""
+"""The minimum memory per process: enough for a few chunks and a batch of records from a peer."""
 
 SETTINGS_BYTES_MIN = 1024 * 1024
-"""Less memory than this holds no more than a thousand buckets and rights."""
+"""The minimum of `limits.settings_bytes`: enough for about a thousand buckets and grants."""
 
 SECONDS_RANGE = (0.001, 1_000_000_000)
-"""Smallest and largest number of seconds that any key may have."""
+"""The allowed range of duration settings."""
 
 _NAME_KEYS = ("name", "zone", "data_dir", "key_id")
 _FILE_KEYS = ("_file", "audit", ".ca", ".cert", ".key")
@@ -60,7 +59,7 @@ _RANGES = {
 
 @attrs.frozen
 class Rule:
-    """The rule for the value of one key."""
+    """The validation rule for one key."""
 
     what: str
     """A description of a valid value, which the error text puts after "is not"."""
@@ -311,7 +310,7 @@ def shown(value: object) -> str:
 
 
 def check_relations(config: Config) -> None:
-    """Raise `ConfigError` if values that are valid alone do not go together."""
+    """Raise `ConfigError` if individually valid values are inconsistent with each other."""
     _check_replication(config.replication)
     _check_gossip(config.gossip)
     if config.cluster.partitions > PARTITIONS_MAX:

@@ -14,11 +14,11 @@ from dynamo.config.schema import ConfigError
 
 VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::-([^{}\n]*))?\}")
 LEVELS_MAX = 4
-"""Levels of keys that a valid file can have, as in `events.webhooks.NAME.url`."""
+"""The maximum nesting depth of keys, as in `events.webhooks.NAME.url`."""
 
 
 class Template(str):
-    """A text whose variables are to be replaced."""
+    """A string with variables to expand."""
 
     __slots__ = ()
 
@@ -31,7 +31,7 @@ def as_template(text: str) -> str:
 def find_templates(
     values: Mapping[Any, Any], prefix: str = "", levels: int = LEVELS_MAX
 ) -> Iterator[tuple[str, Template]]:
-    """Yield each text with variables in a configuration, with its full key."""
+    """Yield the dotted key and value of each `Template` in a configuration."""
     for name, value in values.items():
         if isinstance(value, Mapping) and levels > 1:
             yield from find_templates(value, f"{prefix}{name}.", levels - 1)
@@ -47,10 +47,9 @@ def expand(
     prefix: str = "",
     levels: int = LEVELS_MAX,
 ) -> dict[Any, Any]:
-    """Return a configuration with the values of its variables, except under the keys `verbatim`.
+    """Expand the variables in a configuration, except in the `verbatim` keys.
 
-    A key or an entry of which nothing remains, as of `${NAME:-}`, is left out. Raise `ConfigError`
-    for a variable that is not set.
+    Values that expand to "" are dropped. Raise `ConfigError` for an unset variable.
     """
 
     def fill(key: str, value: object) -> list[object]:
@@ -78,7 +77,7 @@ def find_unset(text: str, environ: Mapping[str, str]) -> str:
 
 
 def expand_text(key: str, text: str, environ: Mapping[str, str]) -> str:
-    """Return the value of a key with the values of its variables, or raise `ConfigError`."""
+    """Expand the variables in one value. Raise `ConfigError` for an unset variable."""
     if name := find_unset(text, environ):
         state = "is empty" if name in environ else "is not set"
         advice = f"set it, or write ${{{name}:-DEFAULT}}. In the file, 'single quotes' keep a text"

@@ -1,9 +1,8 @@
-"""The settings that a node goes on reading letter by letter, as releases before 0.4.0 did.
+"""Compatibility for settings that releases before 0.4.0 read literally.
 
-For them, `${NAME}` was a text like any other, and a byte order mark was part of a secret. The name,
-the data and the cluster of a node may depend on that. So at its first start with a later release, a
-node lists such settings in the file `verbatim` of its data directory. All others, also those that
-are added later, are read as usual. The list of a new node is empty.
+Those releases did not expand `${NAME}`, and treated a byte order mark as part of a secret. A node's
+identity may depend on that, so the first start after the upgrade lists such settings in the file
+`verbatim` in the data directory. Unlisted settings, and all those of a new node, are read normally.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ NOTE = "verbatim"
 HEAD = "# These settings keep their pre-0.4.0 meaning. See docs/reference/configuration.md.\n"
 
 _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster.secret")
-"""With another value for one of these, a node would lose its data or its place in the cluster."""
+"""The settings whose change would separate a node from its data or its cluster."""
 
 
 def is_verbatim(data_dir: Path, key: str) -> bool:
-    """Return True if the node of this data directory may depend on the earlier reading of a key."""
+    """Return True if the node in `data_dir` may depend on the pre-0.4.0 parsing of `key`."""
     try:
         return key in (data_dir / NOTE).read_text("utf-8", "replace").split()
     except (OSError, ValueError):
@@ -36,10 +35,9 @@ def is_verbatim(data_dir: Path, key: str) -> bool:
 def find_verbatim(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> set[str]:
-    """Return the keys whose variables must stay as they are written.
+    """Return the keys whose variables must not be expanded.
 
-    A key that the node's identity does not depend on only stays if its variable is not set, so that
-    the node still starts.
+    Keys outside `_IDENTITY` are included only if their variable is unset, which would fail startup.
     """
     doubtful = {
         key
@@ -63,7 +61,7 @@ def find_verbatim(
 
 
 def note_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
-    """Write the list into a data directory that has none. Call this before its store is made."""
+    """Write the `verbatim` file if it is missing. Call this before the store is created."""
     note, text = data_dir / NOTE, HEAD + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.
     with suppress(OSError):

@@ -47,7 +47,7 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
     found: dict[str, Any] = {}
     for key, value in values.items():
         if key not in KEYS:
-            # What follows the first word may be a secret that lacks its space.
+            # Show only the first word: `token:VALUE` without a space would leak a secret.
             word = re.split(r"\W", str(key))[0]
             close = difflib.get_close_matches(word, KEYS, 1)
             advice = f"did you mean {close[0]}: VALUE?" if close else f"use {', '.join(KEYS)}"
@@ -87,7 +87,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
         parse_url(value)
         return value
     if key == "ca":
-        # Commands read the configuration too, and the modules for TLS take long to load.
+        # Imported lazily: the CLI also reads configurations, and TLS modules load slowly.
         from dynamo.http.certificates import read_authorities
 
         text = read_certificates((base / value).read_bytes())

@@ -21,16 +21,15 @@ from dynamo.config.yaml_text import parse, read_text
 from dynamo.kernel.storage.disk.files import remedy
 
 NO_FILE = os.devnull
-"""The path for a node that has all its settings from the environment."""
+"""The path that stands for a configuration taken entirely from the environment."""
 
 
 def load(
     path: str | os.PathLike[str], *, host_name: str, environ: Mapping[str, str] = {}
 ) -> Config:
-    """Return the configuration in the file at `path`, or raise `ConfigError`.
+    """Load the configuration file at `path`, or raise `ConfigError`.
 
-    The settings in `environ` take the place of those in the file, and its variables that of
-    `${NAME}`. `host_name` becomes the name of the node if neither gives one.
+    `environ` provides overrides and `${NAME}` values. `host_name` is the default node name.
     """
     source, file = os.fspath(path), Path(path).absolute()
     base = Path.cwd() if source == NO_FILE else file.parent
@@ -58,7 +57,7 @@ def load(
 def resolve(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> Config:
-    """Return what `build` does for values that may have variables."""
+    """Expand the variables in `values`, and build the `Config`."""
     verbatim = find_verbatim(values, environ, base, host_name)
     config = build(expand(values, environ, verbatim), base=base, host_name=host_name)
     folder = config.node.data_dir
@@ -79,8 +78,8 @@ def _warn_of_verbatim(config: Config, key: str) -> str:
 
 
 def _as_warning(doubt: ConfigError) -> str:
-    """Return the warning for a node with data. It leaves out the remedy, which could lock the node
-    out of its data or its cluster."""
+    """Format a suspected typo as a warning for an existing node. The suggested fix is omitted,
+    because it could lock the node out of its data or its cluster."""
     told = ConfigError(doubt.key, doubt.problem.rpartition("; ")[0], doubt.source, doubt.line)
     return (
         f"{told}. The node starts with this value. If it has run with it before, its data and its "
@@ -89,7 +88,7 @@ def _as_warning(doubt: ConfigError) -> str:
 
 
 def _check_folder(folder: Path) -> None:
-    """Raise `ConfigError` if `folder` does not exist and cannot be made, or is not writable."""
+    """Raise `ConfigError` unless the directory is writable or can be created."""
     try:
         os.fsencode(folder)
         nearest = next(path for path in (folder, *folder.parents) if path.exists())

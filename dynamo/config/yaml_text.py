@@ -1,4 +1,4 @@
-"""The text of a configuration file: its values, and the line in which each of them stands."""
+"""YAML parsing with line numbers and explanations of common syntax errors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FILE_BYTES_MAX = 1 << 20
 LINES_BACK_MAX = 50
 
 _SIGNS, _STAND_INS = "{}[],?", "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
-"""The signs that end a value inside of brackets, and characters for private use."""
+"""YAML flow indicators, and the private-use characters that mask them within `${...}`."""
 
 _SYNTAX_ADVICE = (
     (r"\t", "has a tab; use spaces"),
@@ -38,13 +38,13 @@ _SYNTAX_ADVICE = (
     (r"\{.*: [^,{]*: ", "lacks a comma between two settings; add it"),
     (r"^[^{]*: .*:( |$)", "has a second colon; give each key a line, or put the value in quotes"),
 )
-"""Patterns for a line that is no YAML, each with the mistake and its remedy."""
+"""(pattern, message) pairs for diagnosing a line of invalid YAML."""
 
 _INDENTATION = "does not line up with the lines above; indent all keys of a section equally"
 
 
 class Written(NamedTuple):
-    """A key as it stands in the file."""
+    """The location and raw values of a key in the file."""
 
     line: int
     values: tuple[yaml.ScalarNode, ...]
@@ -52,9 +52,9 @@ class Written(NamedTuple):
 
 
 class _Loader(yaml.SafeLoader):
-    """Leaves dates as text, because no setting is a date. Finds the texts with variables.
+    """A YAML loader that keeps dates as strings, and returns `Template` for strings with variables.
 
-    YAML would take the braces in `seeds: [${SEED}]` for its own, so it does not get to see them.
+    The braces in `seeds: [${SEED}]` are masked, because YAML would parse them as a mapping.
     """
 
     def __init__(self, text: str) -> None:
@@ -70,7 +70,7 @@ class _Loader(yaml.SafeLoader):
 
 
 class _Dumper(yaml.SafeDumper):
-    """Keeps the difference between a variable and a text that only looks like one."""
+    """A YAML dumper that single-quotes literal strings that look like variables."""
 
     def represent_text(self, text: str) -> yaml.Node:
         style = '"' if isinstance(text, Template) else "'" if VARIABLE.search(text) else None
@@ -136,7 +136,7 @@ def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
 
 
 def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
-    """Return the place of a key, also if it is mistyped. For a missing key, return its section."""
+    """Return the location of a possibly mistyped key, or of its section if it is missing."""
     mistyped = (
         written
         for name, written in keys.items()
@@ -153,7 +153,7 @@ def write_text(values: Mapping[Any, Any]) -> str:
 
 
 def read_value(text: str) -> object:
-    """Return a value as it would be read from a file, or the text itself if it is no YAML."""
+    """Parse one YAML value. Invalid YAML is returned as a string."""
     try:
         return yaml.load(text, _Loader)
     except (yaml.YAMLError, ValueError, LookupError, RecursionError):
@@ -196,7 +196,7 @@ def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
 
 
 def _refuse_line(line: str, number: int, advice: str) -> ConfigError:
-    # A line without a key may be an entry in a list of secrets.
+    # Do not echo a line without a key: it may be an entry in a list of secrets.
     is_harmless = re.match(r"\s*\w{1,25}\s*([:= ]|$)", line) and not re.search("secret|token", line)
     told = shown(line.strip(" ")) if is_harmless else "this line"
     return ConfigError("", f"{told} {advice}", line=number + 1)

@@ -14,25 +14,25 @@ from twisted.web.client import Agent, HTTPConnectionPool, RequestTransmissionFai
 
 CONNECT_SECONDS = 2.0
 REQUEST_SECONDS = 15.0
-"""Seconds until a request counts as unanswered, if the caller does not choose another time."""
+"""The default request timeout."""
 
 
 @attrs.frozen
 class DemoResponse:
-    """The result of a request, also if it failed."""
+    """The result of a request, including network failures."""
 
     status: int
-    """The HTTP status, or 0 if there was no answer."""
+    """The HTTP status, or 0 if there was no response."""
 
     body: bytes
-    """The body of the answer, or the reason why there was none."""
+    """The response body, or the network error message."""
 
     @property
     def ok(self) -> bool:
         return 200 <= self.status < 300
 
     def __str__(self) -> str:
-        detail = str(self.field("detail"))  # The sentence in which a node explains an error.
+        detail = str(self.field("detail"))
         text = detail or " ".join(self.body[:300].decode("utf-8", "replace").split())
         return f"{self.status} {text}" if self.status else f"no response ({text})"
 

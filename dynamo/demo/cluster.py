@@ -1,8 +1,4 @@
-"""The nodes of the demo, and everything that can be done to them.
-
-Each fault is a signal to a process, or a change of a file below a node. The nodes know nothing of
-the demo.
-"""
+"""Manages the demo's nodes, and injects faults through signals and file corruption."""
 
 from __future__ import annotations
 
@@ -22,10 +18,10 @@ from dynamo.demo.samples import GALAXY, galaxy, path_of
 from dynamo.errors import NoSuchMember, Refused
 
 ANSWER_SECONDS = 2.0
-"""Seconds that a node has to say who belongs to the ring."""
+"""The timeout of a membership query."""
 
 POLL_SECONDS = 0.05
-"""Seconds from one question to a starting node to the next."""
+"""The interval of readiness polls during startup."""
 
 
 class DemoCluster:
@@ -59,23 +55,20 @@ class DemoCluster:
         return [node for node in self.nodes if node.state == "running"]
 
     def choose(self, tried: Collection[NodeProcess]) -> NodeProcess | None:
-        """Return a node for a request, or None if there is none but those in `tried`.
+        """Return a node for a request, excluding those in `tried`, or None.
 
-        It is the same node as before while that one runs. So a person who looks at a node's
-        background tasks sees those of the same node again.
+        The choice is sticky, so that the console keeps showing the same node's background tasks.
         """
         left = [node for node in self.running() if node not in tried]
-        # A node that starts may answer soon, which is better than no answer.
+        # Fall back to a starting node, which may respond soon.
         left = left or [n for n in self.nodes if n.state == "starting" and n not in tried]
         if self._chosen not in left:
             self._chosen = left[0] if left else None
         return self._chosen
 
-    # What a person can do to the nodes. Each method returns when it is done. It raises `Refused`
-    # if it makes no sense now.
+    # User actions. Each raises `Refused` if the node is in the wrong state.
 
     async def start(self, node: NodeProcess) -> None:
-        """Start a node that is not running."""
         if node.is_alive:
             raise Refused("running", f"{node.name} is running already.")
         if node in await self._departed():
@@ -84,13 +77,13 @@ class DemoCluster:
         await node.next_change()
 
     async def kill(self, node: NodeProcess) -> None:
-        """End a node at once, as a power cut would."""
+        """Kill a node with SIGKILL."""
         self._require_process(node)
         self.launcher.send_signal(node, "SIGKILL")
         await node.wait_for_end()
 
     async def freeze(self, node: NodeProcess) -> None:
-        """Stop a node in the middle of its work. Its connections stay open."""
+        """Pause a node with SIGSTOP. Its connections stay open."""
         self._require_process(node)
         if node.frozen:
             raise Refused("frozen", f"{node.name} is frozen already.")
@@ -98,14 +91,14 @@ class DemoCluster:
         await node.next_change()
 
     async def thaw(self, node: NodeProcess) -> None:
-        """Let a frozen node go on."""
+        """Resume a paused node."""
         if not node.frozen:
             raise Refused("not_frozen", f"{node.name} is not frozen.")
         self.launcher.send_signal(node, "SIGCONT")
         await node.next_change()
 
     async def flip(self, node: NodeProcess) -> None:
-        """Change a byte of a picture on a node's disk. Then read the picture through this node."""
+        """Corrupt the sample image on a node's disk, and read it to trigger a repair."""
         self._require_process(node)
         path = self.find_picture(node)
         if path is None:
@@ -134,13 +127,12 @@ class DemoCluster:
 
     @property
     def nodes_needed(self) -> int:
-        """The number of running nodes that it takes to store a file."""
+        """The write quorum."""
         copies = min(self.nodes[0].config.replication.n, len(self.nodes))
         return copies // 2 + 1
 
     @property
     def can_add(self) -> bool:
-        """True if the demo may have one more node."""
         return len(self.nodes) < node_files.NODES_MAX
 
     def _require_process(self, node: NodeProcess) -> None:
@@ -158,7 +150,6 @@ class DemoCluster:
         await gatherResults(stops)
 
     def kill_all(self) -> None:
-        """End all nodes at once."""
         for node in self.nodes:
             self.launcher.send_signal(node, "SIGKILL")
 
@@ -178,7 +169,7 @@ class DemoCluster:
         belonging = {m["name"] for m in members if m["partitions"] or m["liveness"] != "left"}
         return [node for node in ended if node.name not in belonging]
 
-    # Reactions to the launcher's reports.
+    # Handlers for the launcher's events.
 
     def _process_changed(self, node: NodeProcess, happened: str) -> None:
         node.since = self._reactor.seconds()
@@ -191,14 +182,14 @@ class DemoCluster:
             changed(node, happened)
 
     async def _await_ready(self, node: NodeProcess, pid: int | None) -> None:
-        """Ask a node whether it is ready, until it is or has ended."""
+        """Poll `/readyz` until the node is ready or has exited."""
         while node.is_alive and node.pid == pid:
             if not node.frozen:
                 reply = await self._client.ask("GET", f"{node.url}/readyz")
                 code, node.waits_for = reply.field("problem"), ""
                 if reply.status not in (0, 200):
                     node.waits_for = (code and reply.field("detail")) or str(reply)
-                # A node that joins serves clients already, while it copies its part of the data.
+                # A joining node already serves clients while it fetches its partitions.
                 if not node.serves and (reply.ok or code == "joining"):
                     node.serves, node.since = True, self._reactor.seconds()
                 if reply.ok:

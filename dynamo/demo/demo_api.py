@@ -28,7 +28,6 @@ from dynamo.http.site import ApiRoutes
 from dynamo.rest.json_body import decode_body
 
 BODY_MAX = 1024
-"""Bytes that the body of a request may have."""
 
 
 class _Named(msgspec.Struct, forbid_unknown_fields=True):

@@ -1,4 +1,4 @@
-"""News from the nodes: what they did to keep or restore the copies of files."""
+"""Prints the cluster's repair and membership events in the demo."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from dynamo.demo.cluster import DemoCluster
 
 ASK_SECONDS = 1.0
 PAST = 20
-"""Events that a node is asked for each time."""
+"""The number of events fetched per poll."""
 
 RING_CHANGES = frozenset(("joined", "left", "removed"))
 REPAIRS = frozenset(("hints_delivered", "copies_repaired", "replaced"))
 
 
 class News:
-    """Asks a node each second what has happened, and calls `tell(text)` once for each event.
+    """Polls a node every second, and calls `tell(text)` once per event.
 
-    `returned` has the names of the nodes that were away in this run.
+    `returned` lists the nodes that have been down during this run.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class News:
             self._loop.stop()
 
     async def ask(self) -> None:
-        """Ask a node, and tell what is new."""
+        """Fetch the events and report the new ones."""
         nodes = self._cluster.running()
         if not nodes:
             return
@@ -59,13 +59,12 @@ class News:
                 self._tell(event["text"])
 
     def _is_new(self, kind: str, node: str, text: str) -> bool:
-        """Return True if an event is worth a line and was not told yet.
+        """Return True for a relevant event that has not been reported yet.
 
-        Each node describes a change of the ring in its own words. The other events have the same
-        text everywhere.
+        Ring changes are compared without their text, which differs between nodes.
         """
         if kind == "hints_delivered" and node not in self._returned:
-            return False  # A slow answer is enough for one of these.
+            return False  # Even a slow response creates a hint.
         event = (kind, node) if kind in RING_CHANGES else (kind, node, text)
         if kind not in RING_CHANGES | REPAIRS or event in self._told:
             return False

@@ -1,8 +1,4 @@
-"""The keys that a person presses in the demo's terminal.
-
-The terminal then gives each key at once and does not show it. Ctrl-C and Ctrl-Z still send their
-signals. `close` restores the terminal.
-"""
+"""Reads single key presses, with the terminal in cbreak mode. Ctrl-C and Ctrl-Z still work."""
 
 from __future__ import annotations
 
@@ -18,11 +14,11 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 _LOCAL_MODES, _CHARACTERS = 3, 6
-"""Places in the list that `termios.tcgetattr` returns."""
+"""Indexes into the result of `termios.tcgetattr`."""
 
 
 def each_key(settings: list[Any]) -> list[Any]:
-    """Return a terminal's settings, changed so that it gives each key at once and unseen."""
+    """Return terminal settings with echo and line buffering disabled."""
     changed = [*settings[:_CHARACTERS], list(settings[_CHARACTERS])]
     changed[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON)
     changed[_CHARACTERS][termios.VMIN], changed[_CHARACTERS][termios.VTIME] = 1, 0
@@ -36,8 +32,7 @@ class Keyboard:
     def __init__(self, reactor: Any, fd: int, pressed: Callable[[str], object]) -> None:
         self._reactor, self._fd, self._pressed = reactor, fd, pressed
         self._saved: list[Any] | None = None
-        """The settings of the terminal before the demo changed them, None while they are in force.
-        """
+        """The terminal settings to restore, or None if they are unchanged."""
 
     def open(self) -> None:
         """Begin to listen for keys. Call this only while the demo is in the foreground."""
@@ -47,12 +42,12 @@ class Keyboard:
             self._reactor.addReader(self)
 
     def close(self) -> None:
-        """Listen no more, and restore the terminal. This may be called at any time."""
+        """Stop reading keys and restore the terminal. Safe to call at any time."""
         saved, self._saved = self._saved, None
         if saved is None:
             return
         self._reactor.removeReader(self)
-        # From the background, this change would stop the process until somebody brings it back.
+        # In the background, `tcsetattr` would otherwise suspend the process.
         ignored = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         try:
             termios.tcsetattr(self._fd, termios.TCSANOW, saved)

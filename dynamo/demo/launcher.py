@@ -1,12 +1,10 @@
-"""The launcher: a small process that starts the nodes of the demo, each as a copy of itself.
+"""A fork server that starts the demo's nodes.
 
-A node takes more than a second of processor time to import its code. Three nodes that do it at the
-same time take several seconds on a small machine. So the demo imports the code once, and then forks
-the launcher. Each node is a fork of the launcher, and runs the same command as
-`twistd -n dynamo --conf FILE`.
+Importing a node's code takes over a second of CPU time, so the demo imports it once and forks. Each
+fork runs the equivalent of `twistd -n dynamo --conf FILE`.
 
-The launcher has no reactor and no threads, because neither survives a fork. It talks to the demo
-over a socket, in lines of JSON. If the demo ends for any reason, the launcher stops the nodes.
+The launcher has no reactor or threads, because neither survives a fork. It exchanges JSON lines
+with the demo over a socket, and stops the nodes when that closes.
 """
 
 from __future__ import annotations
@@ -30,11 +28,11 @@ from twisted.scripts import twistd
 from dynamo.demo.keyboard import each_key
 
 STOP_SECONDS = 15.0
-"""Seconds that each node has to stop if the demo has died, until it is killed."""
+"""The grace period before the nodes are killed after the demo has exited."""
 
 HELD_BACK = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
-"""Signals that never reach the launcher, because only the end of the demo may end it. A new node
-gets them once it has its own handlers, so that none is lost."""
+"""Signals blocked in the launcher, which must outlive the demo. A new node unblocks them after
+installing its handlers, so none is lost."""
 
 
 def fork_launcher(command: Sequence[str] | None) -> socket.socket:
@@ -62,7 +60,7 @@ def fork_launcher(command: Sequence[str] | None) -> socket.socket:
 
 
 class _Launcher:
-    """The launcher's own side. `demo` is its end of the socket."""
+    """The launcher process. `demo` is its socket to the demo."""
 
     def __init__(self, demo: socket.socket, command: Sequence[str] | None) -> None:
         self._demo, self._command = demo, command
@@ -71,7 +69,7 @@ class _Launcher:
         self._terminal = termios.tcgetattr(0) if os.isatty(0) else None
         """The settings of the demo's terminal before the demo changes them."""
         self._woken, self._wakes = socket.socketpair()
-        """Python writes a byte into the second for each signal that this process gets."""
+        """The socket pair for `signal.set_wakeup_fd`."""
 
     def run(self) -> None:
         """Carry out the demo's requests until it ends. Then stop all nodes."""
@@ -119,7 +117,7 @@ class _Launcher:
         self._tell(name, pid, "started")
 
     def _reap(self) -> None:
-        """Tell the demo of each node that has ended, was frozen or was thawed."""
+        """Report nodes that exited, were paused or were resumed."""
         self._woken.recv(4096)
         while self._names:
             pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
@@ -185,7 +183,7 @@ class _Launcher:
 
 
 def redirect_output(log: str) -> None:
-    """Add the output of this process to the file `log`, and give it no input."""
+    """Append stdout and stderr to the file `log`, and read stdin from /dev/null."""
     with open(log, "ab") as out, open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
         os.dup2(out.fileno(), 1)
@@ -193,9 +191,9 @@ def redirect_output(log: str) -> None:
 
 
 def run_twistd(arguments: Sequence[str]) -> int:
-    """Run twistd in a fork, and return its exit status. Its modules may be there already."""
-    # Klein has imported the reactor into the demo. This process needs a new one, because forks
-    # share the old one's connection to the kernel.
+    """Run twistd in a forked process, and return its exit status."""
+    # Klein already installed a reactor in the parent. The fork needs a new one, because it would
+    # share the parent's epoll descriptor.
     sys.modules.pop("twisted.internet.reactor", None)
     vars(twisted.internet).pop("reactor", None)
     sys.argv = ["twistd", *arguments]

@@ -1,14 +1,11 @@
-"""The front door of the demo: one address that answers as long as any node does.
+"""The demo's load balancer: one address that works as long as any node is up.
 
-It serves the console and the demo's own API itself, and passes every other request on to a node.
-twisted.web.proxy cannot do this: it keeps whole bodies in memory and replaces the Host header.
+It serves the console and the demo API, and proxies everything else. twisted.web.proxy is
+unsuitable, because it buffers whole bodies and rewrites the Host header.
 
-Each connection carries one request, because the next one may belong to somebody else. So the front
-door only reads and changes the head of the request: it adds `Connection: close`. All other bytes
-pass unchanged in both directions, and a side that reads slowly slows the other one down.
-
-If a node fails before it has answered, the request goes to another node. This happens only if the
-request is still here completely, and if it changes nothing or the node has never received it.
+Routing is per request, so the proxy adds `Connection: close`. All other bytes pass unchanged, with
+backpressure. If a node fails before responding, a fully buffered request is retried on another
+node, provided that it is read-only or was never delivered.
 """
 
 from __future__ import annotations
@@ -32,30 +29,29 @@ from dynamo.http.request_head import RequestHead
 from dynamo.http.site import Site
 
 VISITORS_MAX = 200
-"""Connections at the same time. A browser opens six."""
+"""The maximum number of concurrent connections. A browser opens six."""
 
 HEAD_SECONDS = 20.0
-"""Seconds that a client has to send the head of its request."""
+"""The timeout for receiving the request headers."""
 
 CONNECT_SECONDS = 2.0
 KEPT_MAX = 64 * 1024
-"""Bytes of a request that are kept to send it again."""
+"""The largest request that is buffered for a retry."""
 
 STALL_SECONDS = 60.0
-"""Seconds that a client has to read the rest of its answer."""
+"""The timeout for a client to read the rest of its response."""
 
 LINGER_SECONDS = 2.0
-"""Seconds for which a client may still send after its answer. A connection that is closed with
-unread bytes is reset, and the client could lose the answer."""
+"""The lingering close time. Closing with unread data resets the connection, and the client could
+lose the response."""
 
 _CHANGES_NOTHING = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 
 
 class FrontDoor(Factory):
-    """The factory for the front door's port.
+    """The load balancer's protocol factory.
 
-    `site` serves the demo's own pages. `choose(tried)` returns a node to pass a request on to, or
-    None if there is none but those in `tried`.
+    `site` serves the demo's own pages. `choose(tried)` returns an untried node, or None.
     """
 
     noisy = False
@@ -81,14 +77,14 @@ class FrontDoor(Factory):
         return Visitor(self)
 
     def abandon(self, node: NodeProcess) -> None:
-        """Break off the requests at a node that does not answer any more."""
+        """Abort the requests in flight to an unresponsive node."""
         for visitor in [visitor for visitor in self.visitors if visitor.node is node]:
             visitor.abandon_node()
 
 
 @implementer(IHalfCloseableProtocol)
 class Visitor(Protocol):
-    """A client's connection to the front door."""
+    """A client connection to the load balancer."""
 
     transport: Any
 
@@ -96,22 +92,20 @@ class Visitor(Protocol):
         self._door = door
         self._partial = heads.Partial()
         self._head: RequestHead | None = None
-        """The head of the request, None until it has arrived."""
+        """The request headers, or None until they have arrived."""
         self._kept: bytes | None = b""
-        """The request as far as it has arrived, to send it again. None if it is too long."""
+        """The request bytes buffered for a retry, or None if there are too many."""
         self._tried: list[NodeProcess] = []
         self._connecting: Deferred[Any] | None = None
         self._link: _Link | None = None
         self._answered = False
-        """True if the client has got the first bytes of an answer."""
+        """True once the response has started."""
         self._timer: IDelayedCall | None = None
 
     @property
     def node(self) -> NodeProcess | None:
         """The node that has the request now, or None."""
         return self._tried[-1] if self._link is not None else None
-
-    # Events from the client.
 
     def connectionMade(self) -> None:
         self._door.visitors.add(self)
@@ -127,7 +121,7 @@ class Visitor(Protocol):
             self._link.transport.write(data)
 
     def readConnectionLost(self) -> None:
-        """Handle the end of what the client sends. It may still read the answer."""
+        """Handle a half-close by the client, which may still read the response."""
         if self._link is not None:
             self._link.transport.unregisterProducer()
             self._link.transport.loseWriteConnection()
@@ -135,7 +129,7 @@ class Visitor(Protocol):
             self.transport.loseConnection()
 
     def writeConnectionLost(self) -> None:
-        """Give the client a moment to notice the end of the answer."""
+        """Linger, so that the client can read the end of the response."""
         self._expire_in(LINGER_SECONDS)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -147,8 +141,6 @@ class Visitor(Protocol):
         if link is not None:
             link.transport.abortConnection()
 
-    # The head of the request.
-
     def _more_of_head(self, data: bytes) -> None:
         partial = self._partial
         try:
@@ -157,7 +149,7 @@ class Visitor(Protocol):
             block, _, rest = bytes(partial.data).partition(heads.END)
             head = heads.parse(block)
         except BadRequest:
-            self._serve_here(bytes(partial.data))  # The site finds the same fault, and explains it.
+            self._serve_here(bytes(partial.data))  # The site sends the error response.
             return
         request = _with_close(block) + heads.END + rest
         if _is_ours(head):
@@ -175,8 +167,6 @@ class Visitor(Protocol):
         channel = self.transport.protocol = self._door.site.buildProtocol(None)
         channel.makeConnection(self.transport)
         channel.dataReceived(request)
-
-    # The node.
 
     def _pass_on(self) -> None:
         """Send the request to a node that has not failed yet."""
@@ -206,12 +196,12 @@ class Visitor(Protocol):
         self.transport.resumeProducing()
 
     def answer(self, data: bytes) -> None:
-        """Send a part of the node's answer to the client."""
+        """Forward response data to the client."""
         self._kept, self._answered = None, True
         self.transport.write(data)
 
     def node_lost(self) -> None:
-        """Handle the end of the node's connection. Its answer may be complete or not."""
+        """Handle the close of the upstream connection. The response may be incomplete."""
         if self._link is None:
             return  # The client has left first.
         self._link = None
@@ -228,15 +218,13 @@ class Visitor(Protocol):
             )
 
     def abandon_node(self) -> None:
-        """Break off the connection to the node, because it does not answer any more."""
+        """Abort the connection to an unresponsive node."""
         if self._link is not None:
             self._link.transport.abortConnection()
 
     def _is_harmless(self) -> bool:
-        """Return True if a node may get this request twice."""
+        """Return True if the request is safe to retry."""
         return self._head is not None and self._head.method in _CHANGES_NOTHING
-
-    # The end.
 
     def _refuse(self, why: str) -> None:
         assert self._head is not None
@@ -253,7 +241,7 @@ class Visitor(Protocol):
         self.transport.loseWriteConnection()
 
     def _expire_in(self, seconds: float | None) -> None:
-        """Break off the connection after so many seconds from now, or never if it is None."""
+        """Abort the connection after `seconds`. None cancels the timeout."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -266,7 +254,7 @@ class Visitor(Protocol):
 
 
 class _Link(Protocol):
-    """The front door's connection to a node, for one request of a client."""
+    """The upstream connection to a node for one request."""
 
     transport: Any
 
@@ -284,7 +272,7 @@ class _Link(Protocol):
 
 
 def _with_close(block: bytes) -> bytes:
-    """Return the head of a request with `Connection: close` in place of its own such header."""
+    """Replace the Connection header in a header block with `Connection: close`."""
     lines = [line for line in block.split(b"\r\n") if not line.lower().startswith(b"connection:")]
     return b"\r\n".join((*lines, b"Connection: close"))
 
@@ -292,6 +280,6 @@ def _with_close(block: bytes) -> bytes:
 def _is_ours(head: RequestHead) -> bool:
     """Return True if the demo itself serves this path."""
     if head.path == b"/":
-        # Other clients than browsers get the answer of a node.
+        # Only browsers get the console here; other clients are proxied.
         return b"text/html" in head.fields.get(b"accept", b"")
     return head.path.startswith((b"/demo/", b"/console/"))

@@ -1,8 +1,7 @@
-"""The files of the demo's nodes: their configurations, and the folder with their data.
+"""The configuration files and data directories of the demo's nodes.
 
-In a checkout of the repository, the first three nodes are those of conf/n1.yaml to conf/n3.yaml. In
-other places the demo writes their configurations itself. It also writes those of added nodes.
-Everything that it writes lies in one folder.
+In a repository checkout, the first three nodes use conf/n1.yaml to conf/n3.yaml. All other
+configurations are generated, in a single directory.
 """
 
 from __future__ import annotations
@@ -19,23 +18,22 @@ from dynamo.config import Address, Config, load
 from dynamo.errors import Refused
 
 NODES_MAX = 9
-"""More nodes than this would need ports that others may use."""
+"""The maximum number of demo nodes. More would need ports that other programs may use."""
 
 FIRST = 3
-"""Nodes that the demo starts with."""
+"""The initial number of nodes."""
 
 WRITTEN_BY_DEMO = "# The demo has written this file."
 """The beginning of each configuration that the demo writes."""
 
 FOLDER = "dynamo-demo"
-"""Name of the folder that the demo makes outside of a checkout."""
+"""The demo's directory outside a repository checkout."""
 
 
 def configurations(given: Sequence[str] = ()) -> list[str]:
-    """Return the configuration files of the nodes that a new run of the demo starts.
+    """Return the configuration files to start: `given` or the default three, plus added nodes.
 
-    These are the `given` ones, or else the usual three, and those of nodes that an earlier run has
-    added. The added ones belong to the ring, so the cluster would miss them.
+    Nodes added in an earlier run are ring members, so they must be started too.
     """
     paths = [Path(path) for path in given] or _first_three()
     folder = load_node(str(paths[0])).node.data_dir.parent
@@ -46,7 +44,7 @@ def configurations(given: Sequence[str] = ()) -> list[str]:
 
 
 def _first_three() -> list[Path]:
-    """Return the files in `conf`, or write others if this is no checkout of the repository."""
+    """Return the files in `conf`, or generate them outside a repository checkout."""
     paths = [Path(f"conf/n{number}.yaml") for number in range(1, FIRST + 1)]
     if all(path.exists() for path in paths):
         return paths
@@ -68,7 +66,6 @@ def _first_three() -> list[Path]:
 
 
 def load_node(path: str) -> Config:
-    """Return the configuration in a file. Raise `ConfigError` if it is not valid."""
     return load(path, host_name=socket.gethostname())
 
 
@@ -103,7 +100,7 @@ def add_node(others: Sequence[Config]) -> str:
 
 
 def _write(folder: Path, name: str, listen: Mapping[str, Address], **sections: object) -> Path:
-    """Write the configuration of a node whose data lies in `folder`. Return the file's path."""
+    """Write a node's configuration into `folder`, and return its path."""
     sections = {
         "node": {"name": name, "data_dir": name, "zone": name.replace("n", "z")},
         "listen": {key: str(address) for key, address in listen.items()},
@@ -126,10 +123,7 @@ def forget_data(config: Config) -> None:
 
 
 def forget_node(path: str) -> None:
-    """Delete a configuration that the demo has written, so that the next run starts no such node.
-
-    Do nothing to a file that somebody else has written.
-    """
+    """Delete a configuration file if the demo generated it, so the next run omits the node."""
     file = Path(path)
     if file.read_text().startswith(WRITTEN_BY_DEMO):
         file.unlink()
@@ -152,10 +146,7 @@ def flip_byte(path: Path) -> None:
 
 
 def _near(first: Address, number: int, udp: bool) -> Address:
-    """Return an address for node `number` beside that of the first node.
-
-    If its port is in use, return one with any free port.
-    """
+    """Return the address of node `number`: offset from the first node's port, or any free port."""
     for port in (first.port + number - 1, 0):
         with ExitStack() as opened:
             try:

@@ -1,8 +1,4 @@
-"""The output of the demo: lines with the time since the start.
-
-On a terminal, a block of lines below them shows the present state and changes in place. The package
-rich draws both. It knows what terminals can do, and heeds NO_COLOR.
-"""
+"""The demo's output, drawn with rich: timestamped lines and, on a terminal, a status block."""
 
 from __future__ import annotations
 
@@ -19,10 +15,7 @@ GOOD, BAD, DIM = "green", "red", "dim"
 
 
 class Screen:
-    """A printer of lines to `out`.
-
-    `seconds` is a monotonic clock, and `start` is its time when the demo began.
-    """
+    """Prints to `out`. `start` is the demo's start time on the monotonic clock `seconds`."""
 
     def __init__(self, out: TextIO, seconds: Callable[[], float], start: float) -> None:
         self._out, self._seconds, self._start = out, seconds, start
@@ -34,11 +27,10 @@ class Screen:
             and out.isatty()
             and not self._console.is_dumb_terminal
         )
-        """True if a person sees the block and can press keys."""
+        """True on an interactive terminal."""
 
     @property
     def width(self) -> int:
-        """The number of characters in a line of the terminal."""
         return self._console.width
 
     def step(self, text: str) -> None:
@@ -46,11 +38,11 @@ class Screen:
         self._timed(text, GOOD)
 
     def note(self, text: str) -> None:
-        """Print something that is neither good nor bad."""
+        """Print a neutral message."""
         self._timed(text, "")
 
     def fault(self, text: str) -> None:
-        """Print that something went wrong. `text` is a whole sentence."""
+        """Print an error message."""
         self._timed(text, BAD)
 
     def plain(self, text: str = "") -> None:
@@ -58,7 +50,7 @@ class Screen:
         self._write(Text(text))
 
     def show(self, lines: Sequence[Text]) -> None:
-        """Replace the block. This does nothing if `is_live` is False."""
+        """Redraw the status block, if the terminal is interactive."""
         if not self.is_live:
             return
         for line in lines:
@@ -76,7 +68,7 @@ class Screen:
             self._live.update(Group(*lines), refresh=True)
 
     def hide(self) -> None:
-        """Remove the block, and leave the terminal as it was."""
+        """Remove the status block and restore the terminal."""
         live, self._live = self._live, None
         if live is not None:
             with suppress(OSError):

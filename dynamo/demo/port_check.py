@@ -1,4 +1,4 @@
-"""A check that the ports of all nodes are free. It runs first, so that the demo can explain it."""
+"""Checks before startup that the demo's ports are free, to give a clear error."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The node processes of the demo, as far as the demo knows and controls them.
-
-The launcher (`dynamo.demo.launcher`) starts them, and reports what happens to them.
-"""
+"""Tracks and controls the demo's node processes through `dynamo.demo.launcher`."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ from dynamo.config import Config
 
 TAIL_BYTES = 4096
 KILL_AFTER_GRACE = 5.0
-"""Seconds that a node may take to stop beyond its own `shutdown_grace`, until it is killed."""
+"""The extra time after `shutdown_grace` before a node is killed."""
 
 KILLED = f"signal {int(signal.SIGKILL)}"
 """Exit status that the launcher reports of a node that was killed."""
@@ -51,10 +48,10 @@ class NodeProcess:
         self.url = f"http://{self.address}"
         self.pid: int | None = None
         self.ended: str | None = None
-        """The end of the process, such as "exit status 1", or None while it runs."""
+        """How the process exited, such as "exit status 1", or None while it runs."""
         self.frozen = False
         self.serves = False
-        """True if the node has answered since its start that it serves clients."""
+        """True once the node has reported that it serves clients."""
         self.waits_for = ""
         """A sentence that says why the node is not ready, or "" if nothing is known."""
         self.since = 0.0
@@ -75,18 +72,17 @@ class NodeProcess:
         return "running" if self.serves else "starting"
 
     def next_change(self) -> Deferred[None]:
-        """Return a Deferred that fires when the launcher next reports something of this process."""
+        """Return a Deferred that fires at the process's next state change."""
         changed: Deferred[None] = Deferred()
         self._waiting.append(changed)
         return changed
 
     async def wait_for_end(self) -> None:
-        """Return when the process has ended, or at once if there is none."""
         while self.is_alive:
             await self.next_change()
 
     def update(self, pid: int, happened: str) -> None:
-        """Take over what the launcher reports: "started", "frozen", "thawed" or the end."""
+        """Apply a launcher event: "started", "frozen", "thawed" or an exit status."""
         if happened == "started":
             self.pid, self.ended, self.frozen, self.serves = pid, None, False, False
         elif happened in ("frozen", "thawed"):
@@ -99,7 +95,6 @@ class NodeProcess:
                 changed.callback(None)
 
     def last_lines(self, count: int) -> list[str]:
-        """Return the last lines of the log."""
         try:
             with open(self.log, "rb") as file:
                 file.seek(max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES))
@@ -123,7 +118,6 @@ class Launcher(LineOnlyReceiver):
         self._changed = changed
 
     def start(self, node: NodeProcess) -> None:
-        """Start the process of a node."""
         self._nodes[node.name] = node
         node.log.parent.mkdir(parents=True, exist_ok=True)
         self._send("start", node.name, node.conf, str(node.log))
@@ -155,7 +149,7 @@ class Launcher(LineOnlyReceiver):
         self._changed(node, happened)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Kill the nodes, because without the launcher nobody reports what happens to them."""
+        """Kill the nodes, which cannot be monitored without the launcher."""
         for node in self._nodes.values():
             if node.pid is not None and node.ended is None:
                 with suppress(ProcessLookupError):

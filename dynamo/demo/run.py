@@ -32,7 +32,7 @@ def run(
     this process began, by the monotonic clock. Tests give a `command` to run in place of twistd.
     """
     if command is None and sys.platform == "linux":
-        import_module("dynamo.node")  # The nodes are forks, which then have it already.
+        import_module("dynamo.node")  # Preloaded for the forked nodes.
         gc.freeze()
     elif command is None:
         command = twistd_command()  # On macOS a fork may not use all of the system's libraries.
@@ -45,7 +45,7 @@ async def _main(
     """Run the demo. It ends with `SystemExit`, which carries the exit status."""
     use_monotonic_time(reactor)
     allow_more_stops(reactor, lambda: None)
-    # If the terminal is closed, the nodes must be stopped too, unless nohup asks for the opposite.
+    # Stop the nodes when the terminal closes, unless running under nohup.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop))
     screen = Screen(sys.stdout, reactor.seconds, start)

@@ -1,8 +1,4 @@
-"""Files for the demo to store: small notes, and pictures that are computed.
-
-Each small file changes with its version, so a person who looks twice sees that it was written
-again.
-"""
+"""Generated sample files for the demo. Each version differs, so that overwrites are visible."""
 
 from __future__ import annotations
 
@@ -15,7 +11,7 @@ GALAXY = "galaxy.svg"
 """Key of the only file that the demo damages on the disks of nodes."""
 
 FILES = 80
-"""Files that the traffic writes over and over."""
+"""The number of files that the demo's traffic keeps overwriting."""
 
 _SHAPES = ((2, 1), (3, 1), (5, 2), (4, 3), (7, 3), (5, 4), (8, 3), (6, 5), (7, 4), (9, 5))
 """Pairs (n, d) for which the curve r = cos(n/d * angle) is a pretty flower."""
@@ -60,10 +56,7 @@ def path_of(key: str) -> str:
 
 
 def galaxy() -> bytes:
-    """Return a picture of more than 64 KiB, which nodes store as a file of its own on their disks.
-
-    It is always the same.
-    """
+    """Return a fixed SVG image of over 64 KiB, so that nodes store it as a chunk file."""
     stars = ['<rect x="-500" y="-500" width="1000" height="1000" fill="#0b1026"/>']
     for star in range(1800):
         # The golden angle spreads the stars evenly, and the second term bends them into two arms.

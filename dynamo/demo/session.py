@@ -1,7 +1,4 @@
-"""The demo's session with a person: what the terminal shows, and what each key does.
-
-Without a terminal, the same events are printed as lines, and nothing changes in place.
-"""
+"""The demo's interactive terminal session. Without a terminal, events are only printed."""
 
 from __future__ import annotations
 
@@ -26,10 +23,10 @@ from dynamo.errors import DynamoError, Refused
 
 REFRESH_SECONDS = 0.5
 PROBLEMS_SECONDS = 2.0
-"""Seconds that a node has to say what is wrong."""
+"""The timeout for `/v1/problems`."""
 
 FAILURES_SECONDS = 5.0
-"""Seconds from one line about failed files to the next."""
+"""The minimum interval between failure messages."""
 
 LOG_LINES = 5
 """Lines that the key l shows of each node's log."""
@@ -68,11 +65,11 @@ class DemoSession:
         self._failures, self._failures_told = 0, float("-inf")
         """The number of failures that were not printed, and the time of the last one that was."""
         self._away: dict[str, float] = {}
-        """Times at which nodes ended or were frozen, for nodes that are not back yet."""
+        """The time at which each down node was killed or paused."""
         self._returned: set[str] = set()
-        """Names of the nodes that were away and are back."""
+        """The nodes that were down and have returned."""
         self._warned_of = ""
-        """The key for a fault after which files could not be stored, if it was pressed once."""
+        """The key that must be pressed again to confirm a fault that loses the write quorum."""
         self._news = News(reactor, client, cluster, self._returned, screen.step)
         cluster.watch(self._changed)
 
@@ -83,7 +80,7 @@ class DemoSession:
             self._refresh.start(REFRESH_SECONDS)
 
     def begin(self, url: str) -> None:
-        """Let the user break the nodes. `url` is the address of the demo's page."""
+        """Enable fault injection. `url` is the address of the demo's console."""
         self.url = url
         self._news.start()
 
@@ -95,10 +92,8 @@ class DemoSession:
         self._keyboard.close()
         self._screen.hide()
 
-    # The terminal.
-
     def _show(self) -> None:
-        """Draw the block again. Leave the terminal alone if another program has it now."""
+        """Redraw the status block, unless the demo is in the background."""
         if not self._keyboard.is_ours():
             self._keyboard.close()
             self._screen.hide()
@@ -117,15 +112,15 @@ class DemoSession:
         self._screen.show(status_lines(status, self._reactor.seconds(), self._screen.width))
 
     def _suspend(self) -> None:
-        """Stop this process, as Ctrl-Z asks. The nodes go on."""
+        """Suspend this process on Ctrl-Z. The nodes keep running."""
         self._keyboard.close()
         self._screen.hide()
         self._screen.plain("The nodes keep running. To get back to the demo: fg")
         os.kill(os.getpid(), signal.SIGSTOP)
-        # The process goes on here after `fg` or `bg`. The next refresh finds out which it was.
+        # Execution resumes here after `fg` or `bg`. The next refresh detects which.
 
     async def _ask_for_problems(self) -> None:
-        """Ask a node what it says about nodes that are away, and whether files are affected."""
+        """Fetch the problems about down nodes and unavailable files."""
         running = self._cluster.running()
         if len(running) == len(self._cluster.nodes) or not running:
             self._remarks, self._trouble = {}, "" if running else "No node is running."
@@ -141,10 +136,8 @@ class DemoSession:
             self._remarks = {p["about"]: p["means"] for p in problems if p["code"] == "node_away"}
             self._trouble = next((p["means"] for p in problems if p["severity"] == "bad"), "")
 
-    # Keys.
-
     def _press(self, key: str) -> None:
-        """Do what a key means. Until the nodes are up, only q has a meaning."""
+        """Handle a key press. Until the nodes are up, only q works."""
         if key in "qQ":
             self._reactor.stop()
         elif self.url and (act := self._actions().get(key.lower())):
@@ -170,7 +163,7 @@ class DemoSession:
         self._show()
 
     def _running(self) -> list[NodeProcess]:
-        """Return the nodes that can be broken. Raise `Refused` if there is none."""
+        """Return the running nodes. Raise `Refused` if there are none."""
         running = self._cluster.running()
         if not running:
             raise Refused("none_running", "No node is running. Press s to start them.")
@@ -193,7 +186,7 @@ class DemoSession:
         return victim
 
     async def _flip(self) -> None:
-        """Damage a picture on the last node that has a copy of it."""
+        """Corrupt the sample image on the last node that has a replica."""
         running = self._running()
         having = [node for node in running if self._cluster.find_picture(node)]
         await self._cluster.flip((having or running)[-1])
@@ -216,8 +209,6 @@ class DemoSession:
             self._screen.plain(f"{node.log}:")
             for line in node.last_lines(LOG_LINES):
                 self._screen.plain(f"  {line}")
-
-    # Events.
 
     def _changed(self, node: NodeProcess, happened: str) -> None:
         """Print what has happened to a node, unless the demo itself is starting or stopping it."""
@@ -243,7 +234,7 @@ class DemoSession:
         self._screen.step(f"{node.name} is back after {self._reactor.seconds() - since:.0f} s")
 
     def file_failed(self, why: str) -> None:
-        """Print why a file could not be written or read, but not for each of many."""
+        """Print a failed read or write, with rate limiting."""
         self._failures += 1
         now = self._reactor.seconds()
         if now - self._failures_told >= FAILURES_SECONDS:
@@ -253,7 +244,7 @@ class DemoSession:
 
 
 def _what_happened(node: NodeProcess, happened: str) -> str:
-    """Return what the demo did to a node, or what happened to its process, without the name."""
+    """Describe a node event, such as "was killed"."""
     if happened == "started":
         return f"starts, pid {node.pid}, log {node.log}"
     if happened == "frozen":

@@ -1,4 +1,4 @@
-"""The block of lines on the terminal that shows how the nodes and the traffic are."""
+"""The demo's live status block: node states, traffic and key bindings."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from dynamo.demo.processes import KILLED, NodeProcess, State
 from dynamo.text.phrases import spoken_count
 
 WIDE = 72
-"""Characters in a line that have room for the addresses of the nodes."""
+"""The minimum terminal width for showing node addresses."""
 
 SLOW_SECONDS = 3.0
-"""If a node starts for longer than this, the block says what it waits for."""
+"""The startup time after which a node's reason for not being ready is shown."""
 
 KEYS = (
     ("k", "kill a node"),
@@ -37,17 +37,17 @@ _STYLES: dict[State, str] = {
 
 @attrs.frozen(kw_only=True)
 class Status:
-    """The content of the block."""
+    """The data shown in the status block."""
 
     url: str
     """Address of the demo's page, "" while the nodes start."""
 
     nodes: Sequence[NodeProcess]
     remarks: Mapping[str, str]
-    """Sentences about single nodes, by name."""
+    """A remark for each node that has one, by name."""
 
     trouble: str
-    """A sentence about what does not work now, or ""."""
+    """The impact of the current outage, or ""."""
 
     per_second: float
     failed: int
@@ -98,7 +98,7 @@ def _ago(seconds: float) -> str:
 
 
 def _key_lines(width: int) -> list[Text]:
-    """Return the meanings of the keys, in as many lines as they need."""
+    """Return the key bindings, wrapped to `width`."""
     lines = [Text()]
     for key, text in KEYS:
         if lines[-1] and len(lines[-1]) + len(text) + 4 > width:

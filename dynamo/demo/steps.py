@@ -1,11 +1,8 @@
-"""The steps of the demo.
+"""The demo's startup and shutdown sequence.
 
-It checks the ports, starts the nodes and waits until they form a cluster. Then it stores a file
-through one node, reads it back through another, and opens the front door. From then on there is
-steady traffic, and the user can break nodes (`dynamo.demo.session`).
-
-If a step fails, the demo prints why, stops the nodes and ends with status 1. Ctrl-C and SIGTERM
-stop the nodes at any time.
+It checks the ports, starts the nodes, verifies one write and read, and starts the load balancer and
+the traffic. The user can then inject faults (`dynamo.demo.session`). A failed step stops the nodes
+and exits with status 1. Ctrl-C and SIGTERM stop them at any time.
 """
 
 from __future__ import annotations
@@ -36,20 +33,20 @@ from dynamo.http.site import Site, site
 
 START_SECONDS = 60.0
 NEWS_SECONDS = 5.0
-"""Seconds from one line about what the demo is waiting for to the next."""
+"""The interval between progress messages during startup."""
 
 PORTS_TRIED = 10
-"""Ports for the front door that are tried. Each is ten higher than the last."""
+"""The number of ports tried for the load balancer, in steps of ten."""
 
 KEY = "hello.txt"
 CONTENT = b"Hello from a store without a leader: any node takes this, any node gives it back.\n"
 
 
 class DemoFailed(Exception):
-    """The failure of a step. Its text is a whole sentence."""
+    """A startup step of the demo failed."""
 
     def __init__(self, text: str, node: NodeProcess | None = None) -> None:
-        """`node` is the node whose log may say more."""
+        """`node` is the node whose log should be shown."""
         super().__init__(text)
         self.node = node
 
@@ -156,7 +153,7 @@ class Demo:
             await deferLater(self._reactor, POLL_SECONDS)
 
     async def _joined(self) -> str:
-        """Return a sentence that says why the nodes are no cluster yet, or "" if they are one."""
+        """Return why the nodes have not formed a cluster yet, or ""."""
         for node in self._cluster.nodes:
             if node.state != "running":
                 return node.waits_for or f"{node.name} is starting."
@@ -171,7 +168,7 @@ class Demo:
     async def _first_file(self) -> None:
         nodes = self._cluster.nodes
         first, second = nodes[0], nodes[1 % len(nodes)]
-        # If a client gives up on a write and repeats it, both may arrive. The later one shall win.
+        # A timed-out write and its retry may both arrive, so use last-write-wins.
         await self._ask(first, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
         await self._ask(first, "PUT", path_of(KEY), CONTENT)
         if await self._ask(second, "GET", path_of(KEY)) != CONTENT:
@@ -182,7 +179,7 @@ class Demo:
     async def _ask(
         self, node: NodeProcess, method: str, path: str, body: bytes | None = None
     ) -> bytes:
-        """Return a node's answer. Ask again while it is 503, because nodes have just started."""
+        """Return a response body, retrying on 503 while the nodes are starting."""
         reply = DemoResponse(0, b"")
 
         async def attempt() -> str:

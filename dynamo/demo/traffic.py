@@ -1,7 +1,6 @@
-"""Steady traffic: the demo writes small files and reads them back, each time through random nodes.
+"""The demo's load generator, which writes small files and reads them back through random nodes.
 
-It behaves like any client that knows several nodes. If a node fails, it tries another one, once. A
-file counts as failed if that does not help either, or if other bytes come back.
+After an error or wrong data, a request is retried once on another node before it counts as failed.
 """
 
 from __future__ import annotations
@@ -22,26 +21,24 @@ from dynamo.demo.processes import NodeProcess
 
 FILES_PER_SECOND = 25
 UNDERWAY_MAX = 40
-"""Files that are written or read at the same time. If there are as many, the next one waits."""
+"""The maximum number of files in flight."""
 
 PATIENCE_SECONDS = 5.0
-"""Seconds that a node has to answer, until the client tries another one."""
+"""The request timeout before failing over."""
 
 MEASURED_SECONDS = 5.0
-"""The speed is an average over so many seconds."""
+"""The window over which throughput is averaged."""
 
 FINISH_SECONDS = 1.0
-"""Seconds that files which are underway have at the end."""
+"""The grace period for requests in flight at shutdown."""
 
 
 class Traffic:
-    """The traffic of the demo."""
-
     def __init__(self, reactor: Any, client: DemoClient, rng: Random, cluster: DemoCluster) -> None:
         self._reactor, self._client, self._rng, self._cluster = reactor, client, rng, cluster
         self.done = self.failed = 0
         self._latest: deque[float] = deque()
-        """Times at which the files of the last seconds were done."""
+        """The completion times within the measurement window."""
         self._underway: set[int] = set()
         self._versions = count(1)
         self._loop = LoopingCall(self._begin_next)
@@ -53,21 +50,20 @@ class Traffic:
         self._loop.start(1 / FILES_PER_SECOND)
 
     def stop(self) -> None:
-        """Begin no more files."""
         if self._loop.running:
             self._loop.stop()
 
     async def finish(self) -> None:
-        """Wait for the files that are underway, at most `FINISH_SECONDS`.
+        """Wait up to `FINISH_SECONDS` for requests in flight.
 
-        A node that stops would wait much longer for a write that needs nodes which have stopped.
+        Otherwise a stopping node would wait much longer for writes to peers that have stopped.
         """
         until = self._reactor.seconds() + FINISH_SECONDS
         while self._underway and self._reactor.seconds() < until:
             await deferLater(self._reactor, 0.02)
 
     def per_second(self) -> float:
-        """Return how many files were written and read back in each of the last seconds."""
+        """Return the recent throughput in files per second."""
         oldest = self._reactor.seconds() - MEASURED_SECONDS
         while self._latest and self._latest[0] < oldest:
             self._latest.popleft()
@@ -97,9 +93,9 @@ class Traffic:
     async def _attempt(
         self, what: str, method: str, path: str, body: bytes | None, expected: bytes | None
     ) -> str:
-        """Send a request to one node, and if that fails, to another one. Return "" or what failed.
+        """Send a request with one failover, and return the error message or "".
 
-        `expected` is the body that the answer must have, or None if it does not matter.
+        If `expected` is given, the response body must equal it.
         """
         reasons: list[str] = []
         tried: list[NodeProcess] = []

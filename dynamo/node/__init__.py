@@ -49,15 +49,11 @@ def makeNode(
     pauses: PauseDetector | None = None,
     disks: HostDisks | None = None,
 ) -> Node:
-    """Return a node that has not been started.
+    """Build a node without starting it, generating secrets if needed (`dynamo.config.first_start`).
 
-    If other machines can reach the node, it gets the secrets that it needs
-    (`dynamo.config.first_start`). `wall_clock` returns seconds since the epoch. Without
-    `open_disk`, the node stores its data in the folder `node.data_dir`. `aside` runs computations
-    that take seconds, if possible in another thread. `open_files` is the number of files that this
-    process may open. A member of a host gets the `preparation` that its supervisor has made.
-    `pauses` notices that the process has stood still; by default the node has one of its own.
-    `disks` are those of its host.
+    `wall_clock` returns Unix time. `open_disk` defaults to opening `node.data_dir`. `aside` runs
+    slow computations, preferably in a thread. `open_files` is the file descriptor limit. `pauses`
+    detects process pauses. A supervised process gets `preparation` and `disks` from its host.
     """
     preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_data_directory, preparation.config, reactor)
@@ -81,7 +77,7 @@ def makeNode(
 def open_data_directory(
     config: Config, reactor: Any, on_damage: Callable[[str], object] = lambda why: None
 ) -> LocalDisk:
-    """Return the disk in `node.data_dir`, as `open_directory` does for the kernel alone."""
+    """Open `node.data_dir`, after recording the settings that keep their pre-0.4.0 parsing."""
     if config.node.process == 0:
         make_private_folder(str(config.node.data_dir))
         note_verbatim(config.node.data_dir, config.verbatim)

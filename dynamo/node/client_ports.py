@@ -1,4 +1,4 @@
-"""Builds the ports of a node that clients use: the API, S3, and one for operators."""
+"""Builds a node's client-facing ports: the REST API, S3 and the admin port."""
 
 from __future__ import annotations
 
@@ -29,10 +29,8 @@ def build_client_ports(
     apps: Sequence[ApiRoutes],
     s3: ApiRoutes | None,
 ) -> ClientPorts:
-    """Return the ports, which are not open yet.
-
-    `gate` is None if everybody may do everything, and `s3` is None if the node does not serve S3.
-    """
+    """Build the ports without opening them. `gate` is None without access control, and `s3` without
+    an S3 port."""
     settings, serve, reactor = kernel.settings, kernel.limits.serve_clients, kernel.env.reactor
     listen, (api_guard, s3_guard) = settings.listen, _guards(kernel)
     sites: list[tuple[Address, Site]] = []
@@ -46,8 +44,8 @@ def build_client_ports(
     def factory_of(site: Site) -> Any:
         if certificate is None:
             return site
-        # Programs on this machine, such as health checks, may do without TLS. So may everybody if
-        # there is no access control. The node refuses the others in words.
+        # Plain HTTP is allowed for local clients, such as health checks, and when access control is
+        # off. Other plain requests get an HTTP error.
         takes_plain = settings.tls.cert is None or not settings.tls.required
         return OptionalTls(site, certificate, reactor, lambda: takes_plain, site.connections)
 
@@ -55,7 +53,7 @@ def build_client_ports(
 
 
 def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
-    """Return the guards of the API and of S3, which refuse requests of other sites' web pages."""
+    """Return the guards that reject cross-site requests on the API and S3 ports."""
     settings = kernel.settings
     listen, advertise, names = settings.listen, settings.advertise, settings.host_names
     apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
@@ -65,7 +63,7 @@ def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
 
 
 def site_hosts(kernel: Kernel) -> SiteHosts:
-    """Return what finds the web site of a request."""
+    """Return the resolver from Host headers to static website buckets."""
     names = frozenset(name.lower() for name in (*kernel.settings.host_names, "localhost"))
     return SiteHosts(kernel.storage.buckets, names)
 
@@ -73,7 +71,7 @@ def site_hosts(kernel: Kernel) -> SiteHosts:
 def client_certificate(
     config: Config, secrets: OwnSecrets, env: Environment
 ) -> FileCertificate | IssuedCertificate | None:
-    """Return the certificate of a node, or None if its clients talk without TLS.
+    """Return the node's client-facing certificate, or None without TLS.
 
     Raise `BadCertificate` if the operator's files do not work.
     """

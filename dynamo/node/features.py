@@ -1,8 +1,8 @@
-"""The one place that names all features, and hands them to the kernel.
+"""Wires all features into the kernel.
 
-`build_seams` returns what the kernel needs while it is built. `Features` builds all that sits on
-the finished kernel: services, handlers of peer messages, background tasks and routes. Two lists
-stand apart: `messages.py` has the features' messages, and `s3_port.py` their operations of S3.
+`build_seams` returns the extension points that the kernel needs during construction. `Features`
+then adds services, peer message handlers, background tasks and routes. Peer messages are listed in
+`messages.py`, and S3 operations in `s3_port.py`.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES
 
 
 def build_seams(config: Config, env: Environment) -> Seams:
-    """Return the features' arguments for the kernel. Raise `ConfigError`."""
+    """Implement the kernel's extension points with the features. May raise `ConfigError`."""
     return Seams(
         audit=RequestObservers(config, env),
         messages=PEER_MESSAGES,
@@ -165,18 +165,18 @@ class Features:
         )
 
     def start(self) -> None:
-        """Begin the work that no request asks for."""
+        """Start the features' background services."""
         self.deliveries.start()
         self.bootstrap.start()
         self.secret.start()
-        if self._preparation.config.node.process == 0:  # It has the secrets of the host.
+        if self._preparation.config.node.process == 0:  # The primary holds the host's secrets.
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 tell_cluster(self._preparation)
             self.access.setup.start()
             self.disks.start()
 
     async def stop(self) -> None:
-        """End that work, and answer the clients that wait for changes."""
+        """Stop the background services, and complete pending long polls."""
         self.access.setup.stop()
         self.bootstrap.stop()
         self.secret.stop()
@@ -224,7 +224,7 @@ class Features:
 
     def s3(self, self_check: SelfCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""
-        from dynamo.node.s3_port import build_s3  # It takes long to load.
+        from dynamo.node.s3_port import build_s3  # Slow to import.
 
         kernel, config = self._kernel, self._preparation.config
         return build_s3(

@@ -1,4 +1,4 @@
-"""The messages between nodes that have all features."""
+"""The table of all features' peer messages."""
 
 from __future__ import annotations
 

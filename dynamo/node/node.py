@@ -1,7 +1,6 @@
-"""The service that runs one node: its kernel, its features, and the ports for clients.
+"""The service that runs one node: its kernel, features and client ports.
 
-At a stop, the node first refuses new clients. It finishes the requests in progress, and then stops
-the kernel.
+Shutdown stops accepting clients, drains the requests in flight, and then stops the kernel.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
 
 AUDIT_S = 2.0
-"""Longest time that a stop waits until the last entries of the audit log are written."""
+"""The timeout for flushing the audit log at shutdown."""
 
 log = make_logger()
 
@@ -41,9 +40,9 @@ class Node(Service):
         self.config = preparation.config
         self._seams = build_seams(self.config, env)
         self.is_damaged = False
-        """True if the store has turned out damaged, so that a stop must not be delayed."""
+        """True if the store was found corrupt, so shutdown must not be delayed."""
         self.on_left: Callable[[], object] = lambda: None
-        """Called when this node has left the ring for good and can be stopped."""
+        """Called when this node has been decommissioned and can be stopped."""
 
     def startService(self) -> None:
         try:
@@ -70,7 +69,7 @@ class Node(Service):
                 why = f"{error.filename} cannot be used ({error.strerror}). "
                 why += f"{remedy(error.errno).capitalize()}."
             raise DynamoError(why) from None
-        if self.config.node.process == 0:  # It speaks for the host.
+        if self.config.node.process == 0:  # Only the primary process logs this.
             greet(self.config, asks_for_keys=self.features.access.asks_for_keys)
         self.features.start()
         self.self_check.start()
@@ -110,8 +109,8 @@ class Node(Service):
             await self.client_ports.drain(seconds)
 
     async def finish_clients(self) -> None:
-        """Take no new clients, and wait for the requests in progress."""
-        # A stream of events would last for the whole grace.
+        """Stop accepting clients, and drain the requests in flight."""
+        # An open event stream would use up the whole grace period.
         self._ops.streams.stop()
         await self.features.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)

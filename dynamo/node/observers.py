@@ -1,4 +1,4 @@
-"""The features that hear of each request of a client when it has ended."""
+"""Passes each completed client request to the audit log and the tracer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dynamo.kernel.assembly.environment import Environment
 
 
 class RequestObservers:
-    """The server's seam `Audit`. Raises `ConfigError`."""
+    """Implements the HTTP server's `Audit` hook. The constructor may raise `ConfigError`."""
 
     def __init__(self, config: Config, env: Environment) -> None:
         self.audit, self.tracer = AuditLog(config, env), Tracer(config.node.name, env)

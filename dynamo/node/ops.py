@@ -1,4 +1,4 @@
-"""Builds what operators see of a node: problems, events, metrics, and their routes."""
+"""Builds a node's monitoring: problems, events, metrics and their routes."""
 
 from __future__ import annotations
 
@@ -33,10 +33,7 @@ from dynamo.ops.redundancy.watch import RedundancyWatch
 
 
 class Ops:
-    """The self-check, the streams of events and the metrics of one kernel with its features.
-
-    `certificate` is the one that clients see.
-    """
+    """A node's self-check, event streams and metrics. `certificate` is the client-facing one."""
 
     def __init__(
         self,

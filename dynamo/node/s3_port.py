@@ -1,7 +1,4 @@
-"""Builds the S3 API from the features that take part in it.
-
-Only a node with that port imports this module, because those of S3 take long to load.
-"""
+"""Assembles the S3 API. Imported only if `listen.s3` is set, because it is slow to load."""
 
 from __future__ import annotations
 
@@ -35,7 +32,6 @@ def build_s3(
     webhooks: WebhookRegistry,
     self_check: SelfCheck,
 ) -> ApiRoutes:
-    """Return the web application of the S3 port."""
     rng, notifications = kernel.env.dice(), Notifications(webhooks, feed)
     store = S3Store(
         coordinator=kernel.coordinator,

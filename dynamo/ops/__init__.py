@@ -1,1 +1,1 @@
-"""The cluster as operators see it: members, problems, events, metrics, room and speed."""
+"""Monitoring and administration: members, problems, events, metrics, capacity and latency."""

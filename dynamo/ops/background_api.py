@@ -1,4 +1,4 @@
-"""The background tasks of a host. An order concerns all of its processes."""
+"""The API for listing and controlling background tasks across all processes of a host."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from dynamo.text.phrases import spoken_names
 
 
 class NoSuchTask(CallersFault):
-    """A name that no background task has. `known` has the names of all tasks."""
+    """An unknown task name. `known` lists the valid ones."""
 
     code = "no_such_task"
     http_status = 404
@@ -111,7 +111,7 @@ class BackgroundApi:
         return await self._order(request, "resume", task)
 
     async def _order(self, request: Request, order: str, encoded: str) -> Answer:
-        """Give an order about a task to all processes. Raise `NoSuchTask` if there is none."""
+        """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         name = decode_path(encoded.encode())
@@ -136,9 +136,9 @@ class BackgroundApi:
 
 
 async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
-    """Pause what all other processes have paused. Call this once after a start.
+    """At startup, pause the tasks that all other processes of the host have paused.
 
-    A pause lasts until the whole node restarts, also if one of its processes does.
+    This makes a pause survive the restart of a single process.
     """
     works = _read_works(await processes.ask_others("background"))
     paused = [{task.name for task in w.tasks if task.state == "paused"} for w in works.values()]
@@ -152,7 +152,7 @@ def _read_works(answers: Mapping[str, bytes]) -> dict[str, _Work]:
 
 
 def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
-    """Return a task of the host. With several processes, `processes` has the part of each."""
+    """Return a task's host-wide status, with a breakdown if there are several processes."""
     parts = list(by_process.values())
     if len(parts) == 1:
         return _Task(**attrs.asdict(parts[0]))
@@ -160,7 +160,7 @@ def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
 
 
 def _add_up(parts: Sequence[TaskStatus]) -> TaskStatus:
-    """Return a task as if one process did all of it. It is paused only if all have paused it."""
+    """Aggregate a task's status over all processes. It is paused only if paused in all."""
     states = {part.state for part in parts}
     left = [part.left for part in parts if part.left is not None]
     ends = [part.seconds_left for part in parts if part.seconds_left is not None]

@@ -1,4 +1,4 @@
-"""The progress of a change of the ring, from the reports of all members."""
+"""Aggregates the members' transfer reports into the progress of a ring change."""
 
 from __future__ import annotations
 
@@ -11,17 +11,14 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 
 
 def change_progress(kernel: Kernel) -> RingChangeStatus:
-    """Return how far a change of the ring is, as one member has last heard from those up."""
+    """Return the progress of the ring change, from the last reports of healthy members."""
     view = kernel.cluster.view
     others = {info.name: info.moved for info in view.peers.infos() if view.is_healthy(info.name)}
     return underway({view.name: kernel.background.moving(), **others})
 
 
 def underway(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
-    """Return how far a change of the ring is, from the report of each member.
-
-    Of the processes of a host that wait, the one with the most detailed reason speaks for all.
-    """
+    """Combine transfer reports. For each blocked host, only the longest reason is kept."""
     all_moved = list(reports.values())
     waiting = by_host(name for name, moved in reports.items() if moved.why)
     known = [moved.progress for moved in all_moved if moved.progress is not None]

@@ -1,7 +1,6 @@
-"""The forecasts that routes for operators need, because erasure codes change what files take.
+"""The extension point through which capacity reports and ring plans account for erasure coding.
 
-`dynamo.features.erasure_coding` has the answers. These classes give those of a cluster without
-codes.
+`dynamo.features.erasure_coding` overrides these defaults, which assume replication only.
 """
 
 from __future__ import annotations
@@ -13,37 +12,37 @@ from dynamo.kernel.ring.ring import Ring
 
 
 class FragmentMoves(NamedTuple):
-    """The effect of a change of the ring on coded files. The sizes are estimates, in bytes."""
+    """The estimated effect of a ring change on erasure-coded files, in bytes."""
 
     bytes: int = 0
     most_bytes: int = 0
-    """The most that one member gets."""
+    """The most bytes that any one member receives."""
 
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     fit: bool = True
-    """False if a disk lacks the room for its new fragments."""
+    """False if a disk lacks free space for its new fragments."""
 
 
 class Forecast:
-    """The coded files as they were at one moment. Its methods take long, and may run in threads."""
+    """A snapshot of erasure coding statistics. Its methods are slow and may run in threads."""
 
     def coded_bytes(self, member: str) -> int:
-        """Return the size of the files of which a member owns the record, but has no full copy."""
+        """Return the size of the files for which a member has the record but no full replica."""
         return 0
 
     def plan_change(self, before: Ring, after: Ring, whole: Collection[str]) -> FragmentMoves:
-        """Return what a change does. `whole` has the members that are up and lack nothing."""
+        """Estimate fragment transfers. `whole` lists the live, fully recovered members."""
         return FragmentMoves()
 
 
 class CodeForecasts:
-    """The source of forecasts."""
+    """Provides erasure coding forecasts."""
 
     async def forecast(self) -> Forecast | None:
-        """Ask the members about their coded files. Return None if no bucket has had a code."""
+        """Collect statistics from the members. Return None if erasure coding was never used."""
         return None
 
     async def shares(self) -> Mapping[str, Mapping[str, float]]:
-        """Return for each code in use the room that each member needs for a byte of large files."""
+        """Return, per scheme, the bytes that each member stores per byte of large files."""
         return {}

@@ -11,7 +11,7 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.records import tombstone_index
 
 WORDS = ("alive", "suspect", "dead", "left")
-"""Every state that a member can be in. Each gets a metric, also if no member is in it."""
+"""All liveness states. Each is exported even when its count is 0."""
 
 
 def readings(kernel: Kernel) -> Iterable[Gauge]:
@@ -59,11 +59,7 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
 
 
 def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
-    """Yield the gauges that show how data moves between nodes.
-
-    They cover disk recovery, the transfer for a change of the ring, the cleanup after it, and hints
-    that cannot be delivered.
-    """
+    """Yield the metrics for disk recovery, rebalancing, cleanup and undeliverable hints."""
     disk_recovery, transfer = tasks.disk_recovery, tasks.transfer
     state, coming = disk_recovery.puller.state, transfer.puller.state
     left = state.partitions_left if disk_recovery.node_state.refilling else 0

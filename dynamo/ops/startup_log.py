@@ -13,13 +13,13 @@ log = make_logger()
 
 
 def warn_of_doubts(config: Config) -> None:
-    """Log the doubtful settings. They may be the reason why the start fails, so they come first."""
+    """Log suspicious settings. This runs first, because they may make startup fail."""
     for doubt in config.doubts if config.node.process == 0 else ():
         log.warn("{doubt}", doubt=doubt)
 
 
 def greet(config: Config, *, asks_for_keys: bool) -> None:
-    """Log the node's addresses, and warn of all that strangers could do."""
+    """Log the node's addresses and security warnings."""
     listen = config.listen
     log.info(
         "{node} serves clients on {api} and other nodes on {cluster}. Its data is in {where}",
@@ -33,7 +33,7 @@ def greet(config: Config, *, asks_for_keys: bool) -> None:
 
 
 def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
-    """Yield what strangers could do with this node, and how to prevent it."""
+    """Yield a warning, with its fix, for each insecure setting."""
     listen, secrets = config.listen, config.cluster.secrets
     if not listen.cluster.is_loopback:
         if not secrets:

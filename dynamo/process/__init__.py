@@ -1,4 +1,4 @@
-"""The process that a node runs in: its clocks, its restarts, and its reports to systemd.
+"""Process-level concerns: clocks, signals, restarts and systemd notifications.
 
-These modules load the node only when they build it. The supervisor of a host uses them without one.
+These modules import the node lazily, because a host's supervisor uses them without one.
 """

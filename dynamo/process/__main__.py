@@ -1,4 +1,4 @@
-"""The program of one process of a host. The supervisor runs it with its own process id."""
+"""The entry point of a supervised process. Its argument is the supervisor's process id."""
 
 import ctypes
 import os
@@ -7,8 +7,8 @@ import sys
 
 PR_SET_PDEATHSIG = 1
 
-# This comes before the imports, which take a second. A member ends with its supervisor, so that
-# `kill -9` ends a whole host and leaves nothing that holds its ports and its data.
+# Die with the supervisor, so that `kill -9` leaves no process holding ports or data. This must
+# precede the imports, which take a second.
 ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
 if sys.argv[1:2] != [str(os.getppid())]:
     sys.exit(

@@ -1,4 +1,4 @@
-"""The program that each process of a host runs: a real node under a supervisor."""
+"""Runs one member of a multi-process host under its supervisor."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from dynamo.runtime.process_limits import return_free_memory
 
 
 def run() -> None:
-    """Wait for the order to start, and run the member until it is stopped."""
+    """Wait for the supervisor's start message, and run the member until it is stopped."""
     collect_rarely()
     decoder, orders = supervisor_messages.Decoder(), list[Any]()
     while not orders:
@@ -54,7 +54,7 @@ def run() -> None:
 
 
 def _configure(start: supervisor_messages.Start) -> Config:
-    """Return the configuration of this process. With disks, each has a part of the limits."""
+    """Return this process's configuration. With a disk list, limits are split across the disks."""
     host = start.host.config
     if start.disks:
         count = len({0, *(disk.index for disk in start.disks)})
@@ -76,11 +76,11 @@ def _start_member(
     except DynamoError as error:
         refuse_start(str(error))
     config = _configure(start)
-    # The supervisor starts the process again, so it needs no command for that.
+    # No command is needed, because the supervisor restarts the process.
     restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
 
     def damaged(why: str) -> None:
-        """End the process, because its store is damaged. The next one repairs it."""
+        """Exit because the store is corrupt. The restarted process repairs it."""
         node.is_damaged = True
         end = partial(restarter.restart, f"The store is damaged: {why}.")
         reactor.callLater(RESTART_S, end)

@@ -1,7 +1,4 @@
-"""A node with a process to itself, and with the real clocks, random numbers and disk.
-
-A node does not choose these. Tests and the simulator give it others.
-"""
+"""Builds a production node, with the real clocks, randomness and disk that tests replace."""
 
 from __future__ import annotations
 
@@ -23,8 +20,8 @@ if TYPE_CHECKING:
     from dynamo.node import Node
 
 NODE_CLOCK: Callable[[], float] = time.monotonic
-"""The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
-node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
+"""The node's monotonic clock. On Linux it includes suspended time, unlike `time.monotonic`, so the
+node can detect that it was paused."""
 if sys.platform == "linux":
     NODE_CLOCK = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
@@ -83,13 +80,12 @@ def collect_rarely() -> None:
 
 
 def freeze_objects() -> None:
-    """Hide the present objects from the garbage collector, and put them into huge pages. They live
-    as long as the process."""
+    """Exempt long-lived startup objects from garbage collection, and move them to huge pages."""
     from dynamo.runtime.process_limits import use_huge_pages
 
     gc.collect()
     gc.freeze()
     use_huge_pages()
-    # Werkzeug leaves a cycle for each request. It is cheapest to collect while it is still in the
-    # processor's cache. Objects that survive this are seldom looked at again.
+    # Werkzeug leaves a reference cycle per request, which is cheapest to collect while still in the
+    # CPU cache. Survivors are rarely scanned again.
     gc.set_threshold(2_000, 200, 50)

@@ -1,11 +1,10 @@
-"""Replaces the process of a node by a new one, if the store turns out damaged while it runs.
+"""Restarts the node's process when its store is found corrupt at run time.
 
-A store can only be rebuilt while nothing uses it, and all that the node has in memory is derived
-from it. So the node starts again by `exec`, which keeps its process id and needs no supervisor.
+A store can be rebuilt only while unused, and all in-memory state derives from it. So the node
+restarts by `exec`, which keeps its process id and needs no supervisor.
 
-If LMDB reports the damage, the node first stops in order. If the system reports it by a signal, as
-for a sector under a memory map that cannot be read, the thread cannot go on. The handler then
-replaces the process at once. To the cluster that is like `kill -9` and a start.
+After an LMDB error, the node shuts down gracefully first. After a fatal signal, such as SIGBUS for
+an unreadable mapped sector, the handler execs immediately; the cluster sees a crash and restart.
 """
 
 from __future__ import annotations
@@ -22,20 +21,20 @@ from typing import Any, NoReturn
 from dynamo.log import make_logger
 
 FATAL = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT)
-"""The signals for a page that cannot be read, and for garbage that LMDB has taken for a page."""
+"""The signals caused by unreadable or corrupt LMDB pages."""
 
 VARIABLE = "_DYNAMO_RESTARTS"
-"""The variable in which a process tells the next one how many restarts have followed each other."""
+"""The environment variable that carries the count of consecutive restarts across `exec`."""
 
 RESTART_S = 2.0
-"""Seconds that a node with a damaged store has to stop in order, before it starts again."""
+"""The time allowed for a graceful shutdown when the store is corrupt."""
 
 RESTARTS_MAX = 5
 CALM_S = 60.0
-"""A process that has run for so many seconds begins to count restarts anew."""
+"""The uptime after which the restart count resets."""
 
 HANDLER_S = 20
-"""Seconds after which a handler that hangs ends the process."""
+"""The timeout after which a hung signal handler kills the process."""
 
 _Handler = ctypes.CFUNCTYPE(None, ctypes.c_int)
 
@@ -43,11 +42,9 @@ log = make_logger()
 
 
 class Restarter:
-    """Runs `command` in place of this process. Without one it only ends the process, which a
-    supervisor starts again.
+    """Restarts the process by exec'ing `command`, or exits for a supervisor if that is empty.
 
-    `prepare()` is called before the process ends, in any thread. Create this object before the
-    process changes its folder.
+    `prepare()` is called first, from any thread. Create this object before any `chdir`.
     """
 
     def __init__(
@@ -61,19 +58,19 @@ class Restarter:
         self._once = threading.Lock()
         self._handler = _Handler(self._signalled)
         self.is_wanted = True
-        """False once somebody has asked the node to stop."""
+        """False once a shutdown has been requested."""
 
     def heed_fatal_signals(self) -> None:
         """Restart on the signals that a damaged store causes."""
-        # A handler of `signal.signal` would only run after the faulting instruction has ended,
-        # which it never does. This one runs at once, in the thread that has faulted.
+        # A Python handler would run only after the faulting instruction completes, which never
+        # happens. A C handler runs immediately in the faulting thread.
         system = ctypes.CDLL(None)
         for number in FATAL:
             system.signal(int(number), self._handler)
 
     def restart(self, why: str) -> NoReturn:
-        """Replace the process, or end it if that does not help. Any thread may call this."""
-        self._once.acquire()  # Other threads wait here for the end.
+        """Restart the process, or exit after too many consecutive restarts. Thread-safe."""
+        self._once.acquire()  # Never released: other threads block until the exec.
         try:
             self._prepare()
             count = 1 if self._seconds() - self._began > CALM_S else self._count + 1
@@ -96,7 +93,7 @@ class Restarter:
             os._exit(1)
 
     def restart_on_request(self) -> NoReturn:
-        """Replace the process, so that it reads its configuration again. The node has stopped."""
+        """Restart the process to reload its configuration. The node must already be stopped."""
         self._once.acquire()
         try:
             if self.is_wanted:
@@ -115,7 +112,7 @@ class Restarter:
 
     def _replace(self, count: int) -> None:
         os.chdir(self._folder)
-        # LMDB lets other programs inherit its file.
+        # LMDB does not set close-on-exec on its file.
         with suppress(OSError):
             for handle in map(int, os.listdir("/dev/fd")):
                 with suppress(OSError):
@@ -126,11 +123,10 @@ class Restarter:
 
 
 def end_on_signals_as_init() -> None:
-    """Let ALRM and TERM end this process even if it is the first one of a container.
+    """Make SIGALRM and SIGTERM terminate this process even as PID 1 of a container.
 
-    The kernel drops a signal for that process unless it has a handler. The handler is `_exit` of
-    the C library, so it works while Python hangs. Twisted replaces it for TERM as soon as the
-    node has started, and can stop in order.
+    The kernel drops unhandled signals for PID 1. The handler is libc's `_exit`, which works even if
+    Python hangs. After startup, Twisted installs its graceful SIGTERM handler.
     """
     if os.getpid() == 1:
         system = ctypes.CDLL(None)
@@ -139,16 +135,13 @@ def end_on_signals_as_init() -> None:
 
 
 def twistd_command(twistd: Mapping[str, Any]) -> list[str]:
-    """Return the command that has started this process, changed so that it does not fork again.
-
-    `twistd` has the options of twistd.
-    """
+    """Return this process's command line, adjusted so that twistd does not daemonize again."""
     arguments = sys.argv[1:]
     before = sys.orig_argv[1 : len(sys.orig_argv) - len(arguments)]
     if [*before, *arguments] != sys.orig_argv[1:]:
         before = ["-c", "from twisted.scripts.twistd import run; run()"]
     if not twistd.get("nodaemon"):
-        # A daemon keeps its log and the usual rights for new files.
+        # Preserve the daemon's log file and umask.
         log_file = [] if twistd.get("syslog") else ["--logfile=twistd.log"]
         arguments = ["--nodaemon", "--umask=077", *log_file, *arguments]
     if twistd.get("pidfile"):

@@ -1,9 +1,8 @@
-"""Reports to the service manager that started the node, such as systemd.
+"""Readiness and status notifications for systemd, using the sd_notify(3) protocol.
 
-`systemctl restart` then returns when the node's ports are open. It does not wait for other nodes,
-because they may be down, and the machine has to finish its start. `systemctl status` says what the
-node still waits for. The protocol is that of sd_notify(3). The packages for it on PyPI are not
-maintained or need a C compiler, and it only takes a socket.
+The node reports READY once its ports are open. It does not wait for peers, which may be down and
+would block the boot; `systemctl status` shows what it is waiting for. The protocol needs only a
+socket, and the Python packages for it are unmaintained or need a C compiler.
 """
 
 from __future__ import annotations
@@ -18,17 +17,13 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo.ops.problems.rules.snapshot import Problem
 
 LOOK_S = 0.25
-"""Seconds between two looks at the status while the node does not serve clients."""
+"""The status polling interval while the node is not ready."""
 SERVING_S = 5.0
-"""The same while it does."""
+"""The status polling interval while the node is ready."""
 
 
 class ServiceManager:
-    """The service manager at `address`, the value of `NOTIFY_SOCKET`. There is none if it is "".
-
-    `why_not_ready` returns the reason why the node does not serve clients yet. `clock` is the
-    reactor.
-    """
+    """Notifies the socket `address` (`NOTIFY_SOCKET`). Does nothing if it is ""."""
 
     def __init__(
         self, address: str, why_not_ready: Callable[[], Problem | None], clock: Any
@@ -54,14 +49,13 @@ class ServiceManager:
         self._timer = self._clock.callLater(SERVING_S if why is None else LOOK_S, self._report)
 
     def stop(self) -> None:
-        """Report that the node stops."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if self._address:
             self._send("STOPPING=1\nSTATUS=Draining requests.")
 
     def _send(self, text: str) -> None:
-        # A node also works if nobody listens.
+        # A failed notification must not affect the node.
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.setblocking(False)
             sender.sendto(text.encode(), self._address)

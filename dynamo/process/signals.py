@@ -1,7 +1,6 @@
-"""Handlers for the signals HUP, USR1 and USR2, and a reactor that can be stopped twice.
+"""Handlers for SIGHUP, SIGUSR1 and SIGUSR2, and an idempotent `reactor.stop`.
 
-Log rotators send HUP and USR1, and so do operators who expect a daemon to read its settings again.
-Without a handler, these signals would end the process at once, in the middle of an upload.
+Log rotators and operators send these signals, which by default would kill the process.
 """
 
 from __future__ import annotations
@@ -38,12 +37,9 @@ def allow_more_stops(reactor: Any, tell: Callable[[], None]) -> None:
 
 
 def heed_signals(reactor: Any, reopen: Callable[[], None]) -> None:
-    """Make HUP call `reopen`, which opens the log file again. Make USR1 and USR2 harmless.
+    """Make SIGHUP call `reopen` for the log file, and ignore SIGUSR1, SIGUSR2 and repeated stops.
 
-    INT and TERM stop the node, as twistd has it. While it stops, more of them change nothing.
-
-    HUP also comes when the node's terminal is closed. Then the node stops as with Ctrl-C, unless it
-    was started with nohup.
+    A SIGHUP from a closed terminal stops the node gracefully, unless it runs under nohup.
     """
     stays = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN or not _has_terminal()
 

@@ -1,16 +1,14 @@
-"""The one reader for what people type, so that settings, options and bodies take it alike.
+"""Parsers for user input, shared by settings, command-line options and request bodies.
 
-    quantities   numbers, sizes, rates, lengths of time, true and false
+    quantities   numbers, sizes, rates, durations and booleans
     timestamps   points in time
-    values       the same inside a document, by the types of its fields
-    decoding     the encodings in which editors and shells save a file, and JSON
-    pem          files with certificates and private keys
-    credentials  our own access keys and tokens
-    keys         the access keys of other stores
-    urls         the URLs of servers that a node calls
+    values       quantities within a document, by field type
+    decoding     text encodings and JSON
+    pem          certificates and private keys
+    credentials  common mistakes in access keys and tokens
+    keys         access key formats
+    urls         webhook and mirror URLs
 
-Each reader raises `ValueError` for what it cannot read. Its text goes on where the caller has named
-the field and the value: "is no size; write it like 500MB or 1.5TiB".
-
-`phrases` goes the other way: it writes numbers, times and names for people.
+Parsers raise `ValueError` with a message that continues after the field and value, such as "is not
+a size; write it like 500MB or 1.5TiB". `phrases` formats values for output.
 """

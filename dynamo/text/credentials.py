@@ -1,4 +1,4 @@
-"""The usual mistakes in an access key or a token of this store."""
+"""Diagnoses and corrects common mistakes in access keys and tokens."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ _MISTAKES = (
 
 
 def find_mistake(credential: str) -> str:
-    """Return a sentence about a credential that was refused, or "". It does not repeat it."""
+    """Return a hint for a rejected credential, or "". The hint never contains the credential."""
     if has_variable(credential):
         return "It is an unexpanded variable. Write its value."
     return next((why for pattern, why in _MISTAKES if re.search(pattern, credential)), "")
 
 
 def tidy_key(text: str) -> str:
-    """Return ID.SECRET for an access key in quotes or with a colon. Other texts stay."""
+    """Normalize a quoted or colon-separated access key to ID.SECRET. Other input is unchanged."""
     found = re.fullmatch(rf"({_ID})[.:](\S+)", unquote(text))
     return f"{found[1]}.{found[2]}" if found else text

@@ -1,4 +1,4 @@
-"""The text in a file or a body, however an editor or a shell has saved it.
+"""Detects the encoding of text files and bodies, and explains JSON syntax errors.
 
 Notepad may put a byte order mark in front of UTF-8, and `>` in Windows PowerShell writes UTF-16.
 """
@@ -20,7 +20,7 @@ _ENCODINGS = (
     (re.escape(codecs.BOM_UTF16_LE) + rb"|[\t-~]\0[\t-~]\0", "utf-16-le"),
     (re.escape(codecs.BOM_UTF16_BE) + rb"|\0[\t-~]\0[\t-~]", "utf-16-be"),
 )
-"""The first bytes of a text in each encoding but UTF-8."""
+"""Patterns that identify UTF-16 and UTF-32 from the first bytes."""
 
 _VARIABLE = re.compile(
     r"\$\{\w.*\}|^(\$[A-Z_]+|%[A-Z_]+%)(?=[/\\:]|$)|\$\([A-Z_]{2,}\)|^\{\{.*\}\}$"
@@ -39,27 +39,26 @@ _JSON_MISTAKES = (
     (r"\s*\Z", "ends too early; close all quotes and brackets"),
     (r"\w", "has a word without double quotes; in a shell, put single quotes around all of it"),
 )
-"""Patterns for the place at which a text stops being JSON, each with the mistake and its remedy."""
+"""(pattern, message) pairs, matched at the position of a JSON syntax error."""
 
 _NUMBER_MISTAKES = (
     (r"[0-9] ?\|[A-Za-z%]", 'has a number with a unit; put both in double quotes, like "10GB"'),
     (r"[0-9],\|[0-9]", "has a comma in a number; write it like 1000 or 1.5"),
     (r"0\|[0-9]", "has a number that begins with 0; leave the 0 out"),
 )
-"""The same for numbers. The bar is the place."""
+"""(pattern, message) pairs for malformed numbers. `|` marks the error position."""
 
 
 class BadText(ValueError):
-    """A text that cannot be read from some line on."""
+    """A decoding or syntax error at a 1-based line number."""
 
     def __init__(self, line: int, why: str) -> None:
-        """`line` counts from 1."""
         super().__init__(why.replace(";", f" in line {line};", 1))
         self.line, self.why = line, why
 
 
 def decode_text(data: bytes) -> str:
-    """Return the text in UTF-8, UTF-16 or UTF-32, without its mark. Raise `BadText` for others."""
+    """Decode UTF-8, UTF-16 or UTF-32 and strip the byte order mark, or raise `BadText`."""
     encoding = next((name for start, name in _ENCODINGS if re.match(start, data)), "utf-8")
     try:
         text = data.decode(encoding)
@@ -72,19 +71,19 @@ def decode_text(data: bytes) -> str:
 
 
 def unquote(text: str) -> str:
-    """Return a value without blanks and quotes around it, which a file of variables may keep."""
+    """Strip surrounding whitespace and quotes, which env files may leave in a value."""
     text = text.strip().lstrip(MARK)
     is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
     return text[1:-1].strip() if is_quoted else text
 
 
 def has_variable(text: str) -> bool:
-    """Return True if a text has a variable as shells, Windows, Kubernetes or templates write it."""
+    """Return True if `text` has an unexpanded shell, Windows, Kubernetes or template variable."""
     return _VARIABLE.search(text) is not None
 
 
 def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = dict) -> Any:
-    """Return the value in a JSON text. Raise `ValueError` with the mistake, if it has one."""
+    """Parse JSON, or raise `ValueError` with an explanation of the syntax error."""
     try:
         return json.loads(text, object_pairs_hook=make_object)
     except json.JSONDecodeError as error:
@@ -96,7 +95,7 @@ def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = 
 
 
 def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
-    # Pythons before 3.13 only stop at the bracket behind a comma too many.
+    # Before 3.13, Python reports a trailing comma at the closing bracket.
     before = text[: error.pos].rstrip()
     is_after_comma = before.endswith(",") and text.startswith(("]", "}"), error.pos)
     rest = text[len(before) - 1 if is_after_comma else error.pos :]

@@ -1,7 +1,6 @@
-"""Access keys of this store and of others, as people and programs write them.
+"""Parses and validates access keys, for this store and for others.
 
-The ids that a cluster makes have only letters and digits. But people may choose any user name as an
-id, such as `backup.user`, and any password as its secret.
+Generated ids are alphanumeric, but users may choose ids such as `backup.user`, and any secret.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ ID_RULE = (
 SECRET_RULE = f"one line of {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
 
 _GROUPS = ("AllUsers", "AuthenticatedUsers", "LogDelivery")
-"""ACLs name groups and keys in the same place."""
+"""Reserved ids: ACL groups share a namespace with key ids."""
 
 _FIELDS = (
     ("accesskeyid", "accesskey"),
     ("secretaccesskey", "secretkey"),
     ("sessiontoken", "token"),
 )
-"""The names that AWS, R2 and MinIO have for the parts of a key, in small letters."""
+"""The lower-cased JSON field names that AWS, R2 and MinIO use for credentials."""
 
 
 class StoreKey(NamedTuple):
@@ -41,14 +40,14 @@ class StoreKey(NamedTuple):
     id: str
     secret: str
     session_token: str = ""
-    """The third part of a temporary key."""
+    """Set only for temporary credentials."""
 
     def __repr__(self) -> str:
         return f"StoreKey({self.id!r})"
 
 
 def read_store_key(text: str) -> StoreKey:
-    """Return the key in ID.SECRET, or in the JSON with which a store hands one out."""
+    """Parse ID.SECRET, or the JSON credentials issued by a store."""
     if not text.startswith("{"):
         return StoreKey(*split_key(text))
     found: dict[str, str] = {}
@@ -67,7 +66,7 @@ def read_store_key(text: str) -> StoreKey:
 
 
 def is_key_id(text: str) -> bool:
-    """Return True if a key may have this id. `ID_RULE` says it in words."""
+    """Return True if `text` satisfies `ID_RULE`."""
     return (
         text.isprintable()
         and 3 <= len(text.encode()) <= ID_BYTES_MAX
@@ -78,7 +77,7 @@ def is_key_id(text: str) -> bool:
 
 
 def is_key_secret(text: str) -> bool:
-    """Return True if a key may have this secret. `SECRET_RULE` says it in words."""
+    """Return True if `text` satisfies `SECRET_RULE`."""
     is_text = not re.search("[\0\r\n\ud800-\udfff]", text)
     return is_text and SECRET_BYTES_MIN <= len(text.encode()) <= SECRET_BYTES_MAX
 
@@ -97,10 +96,7 @@ def decode_credential(data: bytes) -> str:
 
 
 def split_key(text: str) -> tuple[str, str]:
-    """Return the id and the secret in ID.SECRET. In the id, %2E stands for a dot.
-
-    If the text has no dot, a colon does as well, as in other programs.
-    """
+    """Split ID.SECRET, or ID:SECRET if there is no dot. In the id, %2E stands for a dot."""
     key_id, _, secret = text.partition("." if "." in text else ":")
     if not (key_id and secret):
         raise ValueError(

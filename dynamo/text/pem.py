@@ -1,7 +1,6 @@
-"""Files with certificates and private keys, and the usual mix-ups among them.
+"""Normalizes certificate and key files to PEM, and diagnoses common mix-ups.
 
-These functions only look at the wrapping, so that commands need not load a library for TLS. What
-they return is tidy PEM, as every library takes it.
+Only the framing is inspected, so that the CLI need not import a TLS library.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _OTHERS = {
     "TRUSTED": "has a certificate with OpenSSL's additions, which `openssl x509 -in FILE` removes",
     "CERTIFICATE": "has a certificate",
 }
-"""The content of a file, by a word in the label of its first block."""
+"""Descriptions of unexpected file contents, by a word in the first PEM label."""
 
 _SEQUENCE = rb"\x30(?:\x82..|\x81.|[\0-\x7f])"
 _DER = (
@@ -40,11 +39,11 @@ _DER = (
     (_SEQUENCE * 2 + rb"\x02\x01\0", "CERTIFICATE REQUEST"),
     (_SEQUENCE * 2, "CERTIFICATE"),
 )
-"""The first bytes of each binary form, as Windows and Java export them, with its label in PEM."""
+"""The leading bytes of DER formats, as exported by Windows and Java, with their PEM labels."""
 
 
 class CertificateWithKey(NamedTuple):
-    """A certificate, perhaps with those of its authorities, and its private key, in PEM."""
+    """A certificate, optionally with its chain, and its private key, in PEM."""
 
     certificate: bytes
     key: bytes
@@ -104,7 +103,7 @@ def _read_blocks(data: bytes) -> list[_Block]:
         text = data.decode("latin-1")
     if not text.strip():
         raise ValueError("is empty; give a PEM file")
-    # Who passes a file through a variable or JSON gets its line breaks as \n.
+    # PEM passed through a variable or JSON may have escaped line breaks.
     _, *parts = _BEGIN.split(re.sub(r"\\[rn]", "\n", text))
     if not parts:
         labels = [label for start, label in _DER if re.match(start, data, re.DOTALL)]

@@ -1,7 +1,7 @@
-"""Numbers, times and names as people read them.
+"""Formats numbers, times and names for display.
 
-The functions `spoken_…` are for a node's sentences. The shorter forms are for the command's tables
-and lines, which also show names that anybody may have chosen.
+The `spoken_…` functions are for a node's messages. The more compact ones are for CLI output, which
+may include untrusted names.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
 NAMES_MAX = 5
-"""Names that a node's sentence lists, at most."""
+"""The maximum number of names listed in a message."""
 
 MISSING = "–"
-"""Printed for what an older node does not tell."""
+"""The placeholder for a value that a node does not report."""
 
 _TIMES = ((86400, "days", "days"), (3600, "h", "hours"), (60, "min", "min"))
-"""The units of time, each with its short and its spoken name. Below two of a unit, the next one is
-more exact."""
+"""(seconds, short name, long name) of each time unit. A unit is used from a value of 2."""
 
 _SIZES = ((1e15, "PB"), (1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
 
@@ -86,7 +85,7 @@ def number(count: int | None) -> str:
 
 
 def span(seconds: float) -> str:
-    """Return a length of time, such as "41 s" or "3 min"."""
+    """Format a duration, such as "41 s" or "3 min"."""
     for unit, name, _ in _TIMES:
         if seconds >= 2 * unit:
             return f"{seconds / unit:.0f} {name}"
@@ -94,7 +93,7 @@ def span(seconds: float) -> str:
 
 
 def latency(seconds: float | None) -> str:
-    """Return a short time, such as "0.4 ms", "12 ms" or "1.3 s"."""
+    """Format a latency, such as "0.4 ms", "12 ms" or "1.3 s"."""
     if seconds is None:
         return MISSING
     value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
@@ -110,7 +109,7 @@ def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     then, today = datetime.fromtimestamp(seconds), datetime.fromtimestamp(now)
     day = "today" if then.date() == today.date() else f"{then:%Y-%m-%d}"
     comes_twice = then.replace(fold=0).timestamp() != then.replace(fold=1).timestamp()
-    zone = f"{then.astimezone():%z}" if comes_twice else ""  # The clocks were put back.
+    zone = f"{then.astimezone():%z}" if comes_twice else ""  # Ambiguous at the end of DST.
     return f"{day} {then:%H:%M:%S}{zone}" if with_seconds else f"{day} {then:%H:%M}{zone}"
 
 
@@ -123,7 +122,7 @@ def epoch(iso: str | None) -> float | None:
 
 
 def author_words(author: Mapping[str, str] | None) -> str:
-    """Return the author of a version, as a node's JSON has it, such as "app (DKX4…)"."""
+    """Format the `author` object of a version, such as "app (DKX4…)"."""
     if author is None:
         return MISSING
     kind, key = author["kind"], key_words(author["key"], author["name"])
@@ -146,10 +145,7 @@ def names(found: Sequence[str], most: int = 12) -> str:
 
 
 def printable(text: str) -> str:
-    """Return text without control characters.
-
-    The names of files come from anybody, and could otherwise control the terminal.
-    """
+    """Escape control characters, so that untrusted names cannot control the terminal."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -1,7 +1,6 @@
-"""Numbers, sizes, rates and lengths of time as people write them, and as this program prints them.
+"""Parses numbers, sizes, rates and durations.
 
-Case and blanks do not matter, except where they decide the meaning. What has two meanings is
-refused with both of them.
+Case and whitespace are ignored unless they change the meaning. Ambiguous input is rejected.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from fractions import Fraction
 from dynamo.text.decoding import MARK, has_variable, unquote
 
 CHARS_MAX = 100
-"""No quantity is longer. So no text can make a reader compute for long."""
+"""The maximum input length, which bounds parsing time."""
 
 DAY_S = 86400
 
@@ -53,22 +52,22 @@ _PER_SECOND = re.compile(r" ?(/ ?s(ec(ond)?)?|per second|(?<=b)ps)$", re.IGNOREC
 
 
 class NoQuantity(ValueError):
-    """A text that does not even look like a quantity. The caller may know better what is right."""
+    """The input does not resemble a quantity at all, so the caller may have a better message."""
 
 
 def read_number(text: str) -> float:
-    """Return the number in a text such as "0.8", "0,8" or "1e3"."""
+    """Parse a number such as "0.8", "0,8" or "1e3"."""
     return float(_read_amount(text, {"": 1}, "is not a number; write it like 3 or 0.8"))
 
 
 def read_share(text: str) -> float:
-    """Return the part of a whole in a text such as "0.8" or "80 %"."""
+    """Parse a fraction such as "0.8" or "80 %"."""
     units = {"": Fraction(1), "%": Fraction(1, 100)}
     return float(_read_amount(text, units, "is not a fraction; write it like 0.8 or 80%"))
 
 
 def read_whole(text: str) -> int:
-    """Return the whole number in a text such as "3", "3.0" or "10,000"."""
+    """Parse an integer such as "3", "3.0" or "10,000"."""
     refusal = "is not a whole number; write it like 3"
     amount = _read_amount(text, {"": 1}, refusal, is_whole=True)
     if amount.denominator != 1:
@@ -77,13 +76,13 @@ def read_whole(text: str) -> int:
 
 
 def read_size(text: str) -> int:
-    """Return the bytes in a text such as "500MB", "1.5 tb" or "10GiB". A kB has 1000 bytes."""
+    """Parse a size such as "500MB", "1.5 tb" or "10GiB" into bytes. A kB is 1000 bytes."""
     refusal = "is not a size; write it like 500MB or 1.5TiB"
     return round(_read_amount(_unsigned(text), _BYTES, refusal, is_whole=True))
 
 
 def read_rate(text: str) -> int:
-    """Return the bytes per second in a text such as "10MB/s", "10MB" or "80 Mbit/s"."""
+    """Parse a rate such as "10MB/s", "10MB" or "80 Mbit/s" into bytes per second."""
     text = _unsigned(text)
     size = _PER_SECOND.sub("", text)
     if size.endswith("b") and "/" in text and size != size.lower():
@@ -95,10 +94,10 @@ def read_rate(text: str) -> int:
 
 
 def read_duration(text: str, bare_unit_s: int | None = None) -> float:
-    """Return the seconds in a text such as "90d", "1h30m", "2 days", "0.5 s" or "PT5M".
+    """Parse a duration such as "90d", "1h30m", "2 days", "0.5 s" or "PT5M" into seconds.
 
-    A number without a unit counts in `bare_unit_s`. Give that only if the name of the field says
-    the unit. Somebody who keeps old versions for "30" does not mean seconds.
+    A bare number is multiplied by `bare_unit_s`. Pass that only if the field's name states the
+    unit: a retention of "30" does not mean seconds.
     """
     text, refusal = _unsigned(text), "is not a duration; write it like 30s, 12h, 90d or 1h30m"
     if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
@@ -139,12 +138,12 @@ def _advise_unit(count: str) -> str:
 
 
 def read_seconds(text: str) -> float:
-    """Return the seconds in a text with a length of time, or with a number of seconds."""
+    """Parse a duration whose default unit is seconds."""
     return read_duration(text, 1)
 
 
 def read_days(text: str) -> int:
-    """Return the days in a text with a length of time, or with a number of days."""
+    """Parse a duration into whole days, which are also the default unit."""
     refuse_ambiguous_minutes(text)
     days, rest = divmod(read_duration(text, DAY_S), DAY_S)
     if rest:
@@ -153,7 +152,7 @@ def read_days(text: str) -> int:
 
 
 def read_truth(text: str) -> bool:
-    """Return the value of a text such as "true", "No" or "on"."""
+    """Parse a boolean such as "true", "No" or "on"."""
     word = _tidy(text).lower()
     if word not in _TRUTHS:
         raise NoQuantity("is neither true nor false; write one of these words")
@@ -161,7 +160,7 @@ def read_truth(text: str) -> bool:
 
 
 def _tidy(text: str) -> str:
-    """Return a text with plain blanks, and without the quotes that a file of variables may keep."""
+    """Normalize whitespace and strip surrounding quotes."""
     if len(text) > CHARS_MAX:
         raise NoQuantity("is too long; write a number")
     text = unquote(" ".join(text.replace(MARK, "").split()))
@@ -180,7 +179,7 @@ def _unsigned(text: str) -> str:
 def _read_amount(
     text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_whole: bool = False
 ) -> Fraction:
-    """Return a number times its unit. With `is_whole`, a unit of 1 has no parts."""
+    """Parse a number and multiply it by its unit. With `is_whole`, base units are integral."""
     match = _WITH_UNIT.fullmatch(_tidy(text))
     if match is None:
         raise NoQuantity(refusal)

@@ -1,4 +1,4 @@
-"""Moments as people write them, and as the commands, the console and the APIs print them."""
+"""Parses and formats points in time."""
 
 from __future__ import annotations
 
@@ -27,12 +27,10 @@ _NAMED_DAY = re.compile(
 
 
 def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
-    """Return the first and the last millisecond since the epoch that a text stands for.
+    """Parse a time into the first and last Unix millisecond that it covers.
 
-    Times are printed without their fractions. So one with whole seconds stands for all of that
-    second. A minute or a day stands for its beginning.
-
-    `now` is in seconds since the epoch. A time without a zone is refused, unless it `is_local`.
+    Output omits fractions, so a time in whole seconds covers that entire second. A minute or a day
+    means its start. `now` is Unix time. A time zone is required unless `is_local`.
     """
     if len(text) > CHARS_MAX:
         raise NoQuantity(_REFUSAL)
@@ -52,10 +50,7 @@ def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
 
 
 def read_deadline(text: str, now: float, *, is_local: bool) -> int:
-    """Return the millisecond since the epoch at which something ends.
-
-    A length of time, such as "90d" or "in 2 days", counts from `now` on. The rest is as above.
-    """
+    """Parse an expiry into Unix milliseconds: a time, or a duration from `now` such as "90d"."""
     try:
         seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)", "", text))
     except ValueError as error:
@@ -116,7 +111,7 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
 
 
 def _read_day(text: str, today: date) -> date:
-    """Return a day. One without a year is the last of that name."""
+    """Parse a date. Without a year, use its most recent occurrence."""
     if text in ("today", "yesterday"):
         return today - timedelta(days=text == "yesterday")
     if named := _NAMED_DAY.fullmatch(text):
@@ -128,7 +123,7 @@ def _read_day(text: str, today: date) -> date:
 
 
 def _find_month(word: str) -> int:
-    """Return the number of the month whose name begins with three letters or more, or 0."""
+    """Return the number of the month that `word` abbreviates (three letters or more), or 0."""
     names = enumerate(_MONTHS.split(), 1)
     return next((number for number, name in names if word[2:] and name.startswith(word)), 0)
 

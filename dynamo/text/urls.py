@@ -11,17 +11,17 @@ _AS_IT_IS = "/?%:@!$&'()*+,;="
 
 
 class TargetUrl(NamedTuple):
-    """The URL of a target, in parts."""
+    """A parsed webhook or mirror URL."""
 
     scheme: str
     host: str
     port: int
     path: str
-    """The path and the query as a request has them. It begins with a slash."""
+    """The percent-encoded path and query, starting with a slash."""
 
     @property
     def host_and_port(self) -> str:
-        """Both, even if the port is the usual one."""
+        """HOST:PORT, including a default port."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -31,12 +31,12 @@ class TargetUrl(NamedTuple):
 
     @property
     def origin(self) -> str:
-        """The URL without its path and its query, which are the password of many webhooks."""
+        """The URL without its path and query, which often contain a webhook's secret."""
         return f"{self.scheme}://{self.authority}"
 
 
 def parse_url(text: str) -> TargetUrl:
-    """Return the parts of a URL. Raise `ValueError` with words that follow "the URL"."""
+    """Parse a URL. The message of a `ValueError` continues after "the URL"."""
     if re.search(r"[\x00-\x20\x7f]", text):
         raise ValueError("has a space or a control character; write a space as %20")
     try:

@@ -1,8 +1,8 @@
-"""The values in a document of YAML or JSON, each read as the type of its field asks.
+"""Converts strings in a YAML or JSON document to the types of their fields.
 
-A field keeps the type that it has in the program. Its annotation says in which unit it counts:
+A field's annotation gives its unit:
 
-    max_bytes: Annotated[int, SIZE]        # 500000000, "500000000" or "500 MB"
+    max_bytes: Annotated[int, SIZE]      # 500000000, "500000000" or "500 MB"
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ _READERS: dict[object, Callable[[str], object]] = {
     inspect.BoolType: quantities.read_truth,
 }
 _EXACT_MAX = 2**53
-"""Up to here, a float is exactly the whole number that was typed."""
+"""Floats represent all integers up to this value exactly."""
 
 describe_type: Callable[[Any], inspect.Type] = cache(inspect.type_info)
-"""Return the parts of an annotation. msgspec needs up to a millisecond for that."""
+"""A cached `type_info`, which takes up to a millisecond per call."""
 
 
 class Misread(ValueError):
-    """A value that looks like a quantity, but cannot be read. The text says why."""
+    """A value that resembles a quantity but cannot be parsed."""
 
     def __init__(self, path: str, value: str, why: str) -> None:
         """`path` names the field, as in "expiry[0].days"."""
@@ -48,10 +48,9 @@ class Misread(ValueError):
 
 
 def read_values(value: object, kind: inspect.Type, path: str = "") -> Any:
-    """Return a document with numbers, truths and choices in place of the texts that spell them.
+    """Recursively convert strings to the numbers, booleans and literals that `kind` expects.
 
-    What does not fit its type stays as it is, for `msgspec.convert` to refuse. Raise `Misread` if
-    there is more to say than that.
+    A malformed quantity raises `Misread`. Other mismatches are left to `msgspec.convert`.
     """
     choices = list_choices(kind)
     if isinstance(value, str):

@@ -1,4 +1,4 @@
-"""Reads XML that strangers have written."""
+"""Parses untrusted XML."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from dynamo.text.decoding import decode_text
 
 
 def read_tree(data: bytes) -> ElementTree.Element:
-    """Return the root element of a document, without namespaces and attributes.
+    """Parse a document, dropping namespaces and attributes.
 
-    Raise `ValueError` if it is no XML, or declares a document type. Such a declaration may have
-    entities, which could expand to any size. `ElementTree.fromstring` would put the address of its
-    namespace before the name of each element. With an address of a megabyte, that takes minutes.
+    Raise `ValueError` for invalid XML or a DOCTYPE, whose entities could expand without bound.
+    `ElementTree.fromstring` is avoided because it prefixes each tag with its namespace URI, which
+    takes minutes for a megabyte-long URI.
     """
-    # The parser gets the very text that was searched, so no encoding can hide a declaration.
+    # Search and parse the same decoded text, so that no encoding can hide a DOCTYPE.
     said = decode_text(data).lstrip()
     if "<!DOCTYPE" in said:
         raise ValueError("declares a document type; leave that out")

@@ -1,1 +1,1 @@
-"""The verbs of the command `dynamo`. Each module has one, as `command`."""
+"""The subcommands of `dynamo`. Each module exports one as `command`."""

@@ -1,4 +1,4 @@
-"""The verbs `dynamo bucket make`, `set`, `show`, `rm`, `undelete`, `purge` and `ls`."""
+"""The subcommands `dynamo bucket make`, `set`, `show`, `rm`, `undelete`, `purge` and `ls`."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 DAY_S = 24 * 60 * 60
 
 DEFAULT = "default"
-"""The word that gives a property the cluster's default again."""
+"""The option value that resets a property to the cluster default."""
 
 UNSET = (DEFAULT, "no", "none")
-"""The words that take a property away."""
+"""The option values that clear a property."""
 
 
 def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb an option for each property of a bucket."""
+    """Add an option for each bucket property to a subcommand."""
     for option in (
         click.option(
             "--max",
@@ -85,7 +85,7 @@ def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb the options about old versions."""
+    """Add the versioning options to a subcommand."""
     for option in (
         click.option(
             "--keep-old",
@@ -150,7 +150,7 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
     client, path, given = session.client(), _path(name), _given(properties)
     if not (given or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
-    # Nodes of earlier releases give the default to each property that a request leaves out.
+    # Older releases reset every property that a request omits.
     now = client.ask("GET", path).json()
     kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
     if settings.get("versioning") == "on" and (kept | given)["conflicts"] != "latest":
@@ -173,7 +173,7 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
     if code:
         done = "All settings except erasure coding were updated." if given or settings else ""
         text = _with_code(text, answer := codes.set_code(client, path, code, done))
-    elif "n" in given:  # Other copies change what a code survives.
+    elif "n" in given:  # The replication factor affects the fault tolerance of erasure-coded files.
         coded = client.ask("GET", f"{path}/code", accept=(403, 404))
         if coded.status == 200 and coded.json()["code"] != "off":
             text = _with_code(text, coded)
@@ -210,7 +210,7 @@ def show(session: Session, name: str) -> None:
 
 
 def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
-    """Take the options about old versions out of `options`, and return them as settings."""
+    """Pop the versioning options from `options`, and return them as bucket settings."""
     versioning, keep_s = options.pop("versioning"), options.pop("keep_old")
     settings = {} if versioning is None else {"versioning": versioning}
     if keep_s == "always":
@@ -243,7 +243,7 @@ def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
     # Older releases always purge, and reject the parameter.
     if purge and client.ask("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
         purge = False
-    # It was there a moment ago. So if it is gone now, an earlier try has deleted it.
+    # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
     answer = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
     if answer.status != 404:
         session.print_or_say(answer, "")
@@ -328,7 +328,6 @@ def listed(session: Session, deleted: bool) -> None:
 
 
 def print_buckets(session: Session) -> None:
-    """Print a table of all buckets."""
     client = session.client()
     answer = client.ask("GET", "/v1/buckets")
     if session.as_json:
@@ -361,7 +360,7 @@ def print_buckets(session: Session) -> None:
 
 
 def _contents(bucket: Any) -> str:
-    """Return what is deleted with a bucket."""
+    """Describe a bucket's contents for the delete confirmation."""
     count = bucket.get("objects")
     if count is None:
         return "all files"
@@ -371,7 +370,7 @@ def _contents(bucket: Any) -> str:
 
 
 def _about(bucket: Any, text: str) -> str:
-    """Mark a number that is not exact."""
+    """Prefix `text` with "~" if the bucket's totals are approximate."""
     return text if text == MISSING or bucket.get("exact", True) else f"~{text}"
 
 
@@ -383,6 +382,6 @@ def _path(name: str, base: str = "/v1/buckets") -> str:
 
 
 def _given(properties: dict[str, Any]) -> dict[str, Any]:
-    """Return the properties that were given, as the node takes them."""
+    """Return the properties that the user specified, as a request body."""
     given = {name: value for name, value in properties.items() if value is not None}
     return {name: None if value in UNSET else value for name, value in given.items()}

@@ -1,4 +1,4 @@
-"""The verb `dynamo completion`."""
+"""The subcommand `dynamo completion`."""
 
 from __future__ import annotations
 

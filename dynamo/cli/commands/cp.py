@@ -1,4 +1,4 @@
-"""The verb `dynamo cp`."""
+"""The subcommand `dynamo cp`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from dynamo.text.phrases import names, printable, size, spoken_count
 
 FILES_AT_ONCE = 4
 FAILURES_MAX = 100
-"""Files that the store may refuse before the rest is not tried any more."""
+"""The copy is aborted after this many failed transfers."""
 
 
 @click.command()
@@ -60,7 +60,7 @@ def command(
         _copy_all(session, sources, target, deep, version, yes)
     except Failure as failure:
         if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
-            # The name had no slash at its end, so the plan took it for that of a file.
+            # Without a trailing slash, the plan treated the folder as a file.
             raise folder_refused(sources[0]) from None
         meant = next((text for text in sources if _looks_stored(text)), None)
         kind, folder = "file", os.path.dirname(target)
@@ -105,7 +105,7 @@ def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
 
 
 class _Copy:
-    """A run of the verb. The threads share it."""
+    """The state of one `dynamo cp` run, shared by its worker threads."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class _Copy:
         return copy
 
     def count_all(self) -> None:
-        """Find out how much there is to copy, for the progress bar."""
+        """Compute the total size for the progress bar."""
         try:
             total = sum(item.size or 0 for item in self._plan.items(self._session.client()))
         except Failure:
@@ -139,7 +139,7 @@ class _Copy:
         self._bar.show(total=total or None)
 
     def conclude(self) -> None:
-        """Print what was done. Raise `Failure` if any file failed."""
+        """Print the summary. Raise `Failure` if any file failed."""
         copied = f"{spoken_count(self._done, 'file')}, {size(self._bytes)}"
         if self._failed:
             raise Failure(
@@ -211,7 +211,7 @@ class _Copy:
 def receive(
     source: StoredPath, sink: Sink, client: NodeClient, version: str | None, count: Count
 ) -> None:
-    """Write a stored file into a sink. Begin anew if the file changes on the way."""
+    """Download a file into `sink`, restarting if the file is overwritten meanwhile."""
     for _ in range(RESTARTS_MAX):
         received = 0
         try:
@@ -231,12 +231,12 @@ def _is_stored_folder(session: Session, text: str) -> bool:
 
 
 def _looks_stored(text: str) -> bool:
-    """Return True if a file on this machine is named like one in the store."""
+    """Return True if `text` parses as BUCKET/KEY but also exists as a local path."""
     return isinstance(read_place(text), StoredPath) and os.path.exists(text)
 
 
 def _stream(plan: CopyPlan, target: str) -> Sink | None:
-    """Return the sink if the target is no regular file, such as the standard output or a pipe."""
+    """Return a sink if the target is not a regular file, such as standard output or a pipe."""
     if target == "-":
         return StreamSink(sys.stdout.buffer)
     if not plan.folder or not plan.is_single:

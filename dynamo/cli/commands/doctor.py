@@ -1,4 +1,4 @@
-"""The verb `dynamo doctor`."""
+"""The subcommand `dynamo doctor`."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def command(session: Session, conf: str | None) -> None:
             click.echo(f"The cluster {printable(cluster['cluster'])} is healthy.")
         severities += problems
     except Failure as failure:
-        # Nothing is known about the files, so the exit status only says why.
+        # The cluster's health is unknown, so exit with the status of the failed request.
         _print_line("bad", failure.message)
         status = failure.exit_code
     if conf is None and os.path.exists(DEFAULT_CONF):

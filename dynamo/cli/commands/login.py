@@ -1,4 +1,4 @@
-"""The verb `dynamo login`."""
+"""The subcommand `dynamo login`."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
 
 
 def _ask() -> str:
-    """Return the key or token that the user types, or that another program hands over."""
+    """Prompt for a key or token, or read it from a pipe."""
     if sys.stdin.isatty():
         typed: str = click.prompt(
             "Access key (ID.SECRET) or admin token", hide_input=True, err=True
@@ -83,7 +83,7 @@ def _ask() -> str:
 
 
 def _is_key(session: Session, given: Login) -> bool:
-    """Return False if the node takes `given.key` for the admin token, which may have a dot too."""
+    """Return False if `given.key` is really the admin token, which may also contain a dot."""
     if given.key.startswith("DK"):
         return True
     client = NodeClient(NodeList(given.node, None), session.timing, given)
@@ -92,7 +92,7 @@ def _is_key(session: Session, given: Login) -> bool:
 
 
 def _mark_dots(session: Session, given: Login) -> str:
-    """Return the key with %2E for each dot in its id. Only the node knows where that ends."""
+    """Escape dots in the key id as %2E. Only the node knows where the id ends."""
     if given.key.count(".") < 2:
         return given.key
     client = NodeClient(NodeList(given.node, None), session.timing, given._replace(admin_token=""))

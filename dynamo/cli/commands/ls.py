@@ -1,4 +1,4 @@
-"""The verb `dynamo ls`."""
+"""The subcommand `dynamo ls`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verbs `dynamo ring plan`, `leave`, `remove`, `replace` and `cancel`."""
+"""The subcommands `dynamo ring plan`, `leave`, `remove`, `replace` and `cancel`."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ Json = Mapping[str, Any]
 POLL_S = 0.5
 SEEDS_MAX = 3
 STUCK_POLLS = 20
-"""Polls in a row that must find a member missing before a command stops waiting for the change. So
-a member may restart meanwhile."""
+"""Consecutive polls with a missing member before the command stops waiting for a ring change. This
+leaves time for a restart."""
 
 _force = click.option(
     "--force",
@@ -124,7 +124,7 @@ def remove(session: Session, name: str, force: bool, accept_loss: bool, yes: boo
     _find(client, name)
     made = _confirm_plan(client, "remove", name, force, yes, accept_loss=accept_loss)
     body = {"name": name, "force": force}
-    if accept_loss and "loss" in made:  # Earlier releases refuse the field.
+    if accept_loss and "loss" in made:  # Older releases reject the field.
         body["accept_loss"] = True
     answer = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
     if session.as_json:
@@ -205,7 +205,6 @@ secret on one of them. Then run this on the new machine:
 
 
 def _find(client: NodeClient, name: str) -> Json:
-    """Return the member of this name. Raise `Failure` if there is none."""
     members: list[Json] = client.cluster().json()["members"]
     for member in members:
         if member["name"] == name:
@@ -225,7 +224,7 @@ def _find(client: NodeClient, name: str) -> Json:
 def _confirm_plan(
     client: NodeClient, kind: str, name: str, force: bool, yes: bool, *, accept_loss: bool = False
 ) -> Json:
-    """Print the plan of a change, ask if it is wanted, and return it."""
+    """Print the plan of a ring change, ask for confirmation, and return the plan."""
     made: Json = client.ask("GET", "/v1/ring/plan", {kind: name}).json()
     if made["why_not"] and not force:
         raise Failure(_in_words_of_command(made["why_not"]))
@@ -244,7 +243,6 @@ def _confirm_plan(
 
 
 def _plan_text(kind: str, name: str, made: Json) -> str:
-    """Return what a plan says, for people."""
     coded = map(printable, [*made.get("notes", ()), *_warnings(made)])
     return "\n".join([f"{_moves_text(kind, name, made)} {_copies_text(kind, name, made)}", *coded])
 
@@ -283,15 +281,12 @@ def _copies_text(kind: str, name: str, made: Json) -> str:
 
 
 def _in_words_of_command(why: str) -> str:
-    """Return an explanation of the API with the command's option for `force`."""
+    """Rewrite an API error message to mention --force instead of the JSON field."""
     return printable(why.replace('send {"force": true}', "use --force"))
 
 
 def _follow(session: Session, name: str, advice: str) -> None:
-    """Show how far a change is, until the node `name` is out of the ring.
-
-    Raise `Failure` if the change cannot go on without a member that is missing.
-    """
+    """Show progress until node `name` has left the ring. Raise `Failure` if that is blocked."""
     client, most, stuck = session.client(), 0, 0
     try:
         with Bar(session.timing) as bar:

@@ -1,4 +1,4 @@
-"""The verb `dynamo rm`."""
+"""The subcommand `dynamo rm`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from dynamo.text.phrases import names, printable, spoken_count
 
 FILES_AT_ONCE = 4
 COUNTED_MAX = 10_000
-"""Files that are counted before the question is asked. There may be more."""
+"""The maximum number of files counted for the confirmation prompt."""
 
 
 @click.command()
@@ -53,7 +53,7 @@ def command(
             raise _folder_refused(place)
         found = not place.is_folder and is_file(client, place)
         if deep and (not found or has_files(client, place.as_folder())):
-            # A file may have the name of a folder. The question about the folder comes first.
+            # A file and a folder may share a name. The folder is handled first.
             folders.append(place.as_folder())
         if found:
             folders.append(place)
@@ -64,7 +64,7 @@ def command(
     if dry_run:
         _print_files(session, client, folders)
         return
-    # All questions come first, so that a "no" leaves everything as it was.
+    # Confirm everything before deleting anything, so that "no" changes nothing.
     for place in folders:
         if not place.is_folder:
             _confirm_siblings(client, place, yes)
@@ -111,9 +111,9 @@ def _folder_refused(place: StoredPath) -> Failure:
 
 
 def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[str, Any]] | None:
-    """Ask if the files of a folder are to be deleted. Return them, or None if they are very many.
+    """Confirm deleting a folder, and return its files, or None if there are too many to list.
 
-    Files that others store while the question waits are not among them.
+    The list excludes files that are written while the prompt is open.
     """
     files = list(islice(files_in(client, folder), COUNTED_MAX))
     if not files and folder.key:
@@ -129,7 +129,7 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
 
 
 def _name_copies(client: NodeClient, folder: StoredPath) -> str:
-    """Return the end of a question that names the mirrors which would delete their copies too."""
+    """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
     answer = client.ask("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {
         each["url"]

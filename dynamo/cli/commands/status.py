@@ -1,4 +1,4 @@
-"""The verb `dynamo status`."""
+"""The subcommand `dynamo status`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from dynamo.features.erasure_coding.cli_output import ask_codes, print_codes
 from dynamo.text.phrases import MISSING, latency, names, number, printable, spoken_count
 
 ROWS_MAX = 20
-"""Healthy members that are listed without --all."""
+"""The maximum number of healthy nodes or disks listed without --all."""
 
 HEAD = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
 TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
@@ -86,7 +86,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     print_deleted(ask_deleted(client), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
-    room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
+    room = client.ask("GET", "/v1/room", accept=(404,))  # Older releases lack the route.
     for line in room_sentences(room.json()) if room.status == 200 else ():
         print_text(line)
     if worst is not None:
@@ -106,12 +106,12 @@ def _print_nodes(
     everybody: bool,
     in_parts: bool,
 ) -> None:
-    """Print the table of nodes. `away` has the seconds for which nodes have been away, and
-    `slow` the states of those that are slow, or whose only disk fails."""
+    """Print the node table. `away` maps nodes to their downtime in seconds, and `slow` maps slow or
+    failing nodes to their state labels."""
     states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
     states |= {name: state for name, state in slow.items() if name not in away}
     well = [member for member in members if states[member["name"]] == "healthy"]
-    # The times of a slow node say little without those of the others.
+    # Healthy nodes are listed next to a slow one, so that latencies can be compared.
     hidden = not everybody and (len(well) > ROWS_MAX or (len(well) < len(members) and not slow))
     has_processes, rows = any("processes" in member for member in members), []
     times = TIMES if any("round_trip" in member for member in members) else {}
@@ -132,7 +132,7 @@ def _print_nodes(
 
 
 def _print_disks(members: Sequence[Mapping[str, Any]], everybody: bool) -> None:
-    """Print the table of disks. Of many it has only those that are not well."""
+    """Print the disk table. If there are many disks, healthy ones are omitted."""
     disks = list_disks(members)
     shown = [d for d in disks if everybody or len(disks) <= ROWS_MAX or d[1]["state"] != "well"]
     print_disks(shown)
@@ -161,7 +161,7 @@ def _times(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, 
 
 
 def _advise(problem: Mapping[str, Any]) -> None:
-    """Print what to do about a problem."""
+    """Print the remedies for a problem."""
     if problem["do"]:
         click.echo("What to do:")
     for remedy in problem["do"]:

@@ -1,4 +1,4 @@
-"""The verb `dynamo wait`."""
+"""The subcommand `dynamo wait`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dynamo.text.phrases import printable, span
 
 POLL_S = 0.5
 NEWS_S = 10.0
-"""Without a terminal, seconds from one line to the next if the reason has changed."""
+"""The minimum interval between progress lines when there is no terminal."""
 
 
 @click.command()

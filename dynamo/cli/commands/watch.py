@@ -1,4 +1,4 @@
-"""The verb `dynamo watch`."""
+"""The subcommand `dynamo watch`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dynamo.text.phrases import moment, printable
 
 PAST = 10
 SILENCE_S = 40.0
-"""A node sends something every 15 seconds, so a stream that is silent for longer has ended."""
+"""The stream's idle timeout. A node sends a heartbeat every 15 seconds."""
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
 KNOWN_MAX = 1000
@@ -36,14 +36,16 @@ def command(session: Session) -> None:
         stream = client.exchange("GET", "/v1/events", {}, lambda response: response)
         if stream.status != 200:
             raise _failure(client, stream)
-        # A stream begins with the present. So ask what happened before, or since the last one.
+        # A new stream has no history, so fetch earlier or missed events separately.
         _catch_up(session, past, known)
         past = KNOWN_MAX
         with suppress(OSError, HTTPException):
             for kind, event in _events(stream):
                 if kind == b"happened":
                     _print(session, event, known)
-                elif kind == b"reset":  # The node has left out events, as when a member has gone.
+                elif (
+                    kind == b"reset"
+                ):  # The node dropped events, for example after a member was removed.
                     _catch_up(session, past, known)
         client.give_up_node()
         session.timing.sleep(0.5)
@@ -51,7 +53,7 @@ def command(session: Session) -> None:
 
 def _catch_up(session: Session, past: int, known: deque[bytes]) -> None:
     answer = session.client().ask("GET", "/v1/events", {"past": past})
-    # Another node may have seen the same things a moment earlier or later.
+    # After a failover, the same events may have slightly different timestamps.
     latest = max((json.loads(event)["at"] for event in known), default="")
     for event in reversed(answer.json()["events"]):
         if event["at"] > latest:

@@ -1,4 +1,4 @@
-"""The verb `dynamo where`."""
+"""The subcommand `dynamo where`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def command(session: Session, file: str) -> None:
 
 def _print_placement(session: Session, bucket: str, key: str, found: Json) -> None:
     path = f"/v1/buckets/{quoted(bucket)}/fragments/{quoted(key)}"
-    # Earlier releases do not know the route, and without an owner nobody knows the fragments.
+    # 404: an older release without the route. 503: no owner is reachable.
     coded = session.client().ask("GET", path, accept=(404, 503))
     large = coded.json()["versions"] if coded.status == 200 else []
     _print_copies(found, large, session.timing.wall())
@@ -61,7 +61,7 @@ def _print_placement(session: Session, bucket: str, key: str, found: Json) -> No
 
 
 def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
-    """Print what each owner has. `large` has the versions that a code may concern."""
+    """Print the replica table. `large` lists the siblings eligible for erasure coding."""
     owners, replicas = found["preference"], found["replicas"]
     is_coded = any(version["coded"] for version in large)
     with_copy = {name.partition("/")[0] for version in large for name in version["copies"]}
@@ -83,7 +83,7 @@ def _print_copies(found: Json, large: Sequence[Json], now: float) -> None:
 
 
 def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
-    """Return what a replica has, and details about its file."""
+    """Return the STATE and FILE columns for a replica."""
     versions: Sequence[Json] = replica["versions"]
     if not versions:
         if replica["liveness"] in ("dead", "left"):

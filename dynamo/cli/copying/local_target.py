@@ -1,8 +1,7 @@
-"""Files and streams on this machine, into which stored files are copied.
+"""Local files and streams as download targets.
 
-A file is written under a temporary name, and gets its own name when it is complete. The keys of
-stored files come from anybody. So a key such as `../x` must not lead out of the folder, nor may a
-symbolic link that is already in it.
+A file is written under a temporary name and renamed when complete. Keys are untrusted: neither a
+key such as `../x` nor an existing symbolic link may lead outside the target directory.
 """
 
 from __future__ import annotations
@@ -24,20 +23,20 @@ _CLASH = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOO
 
 
 class Sink(Protocol):
-    """A place for the bytes of one file."""
+    """The destination of one download."""
 
     def write(self, block: bytes) -> None:
-        """Add bytes to the end. Raise `Failure` if that is not possible."""
+        """Append bytes, or raise `Failure`."""
 
     def restart(self) -> None:
-        """Forget all bytes so far."""
+        """Discard everything written so far."""
 
     def finish(self) -> None:
-        """Make the file appear under its name."""
+        """Complete the download."""
 
 
 class StreamSink:
-    """A pipe, a device or the terminal."""
+    """A sink that writes to a pipe, a device or the terminal."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
@@ -60,10 +59,9 @@ class StreamSink:
 
 
 class TargetFolder:
-    """A folder that receives files. Use it in a `with` block, which removes unfinished files."""
+    """A download directory. As a context manager, it removes incomplete files on exit."""
 
     def __init__(self, path: str) -> None:
-        """Make the folder `path` if it does not exist."""
         self.path = path
         self._lock = Lock()
         self._closed = False
@@ -87,9 +85,9 @@ class TargetFolder:
         os.close(self._handle)
 
     def begin(self, name: str) -> _Draft:
-        """Return a new file. `name` may have folders in it, which are made as well.
+        """Start a new file at the relative path `name`, creating its parent directories.
 
-        Raise `Failure` if the name would lead out of this folder, or cannot be on this disk.
+        Raise `Failure` if the path is invalid or would escape this directory.
         """
         *folders, last = name.split("/")
         if any(part in ("", ".", "..") for part in (*folders, last)):
@@ -110,7 +108,7 @@ class TargetFolder:
         return draft
 
     def end(self, draft: _Draft, *, complete: bool) -> None:
-        """Give a complete file its name, or remove an incomplete one."""
+        """Rename a complete file into place, or remove an incomplete one."""
         try:
             with self._lock:
                 self._drafts.discard(draft)
@@ -123,7 +121,7 @@ class TargetFolder:
 
 
 class _Draft:
-    """A file that is not complete yet, in the folder with this handle."""
+    """A temporary file in the directory with the descriptor `folder`."""
 
     def __init__(self, folder: int, name: str) -> None:
         self._folder, self._name = folder, name
@@ -148,7 +146,7 @@ class _Draft:
         """Do nothing. `TargetFolder.end` publishes the file."""
 
     def publish(self) -> None:
-        """Give the file its name. It replaces a file that has this name already."""
+        """Rename the temporary file into place, replacing any existing file."""
         try:
             os.replace(self._draft, self._name, src_dir_fd=self._folder, dst_dir_fd=self._folder)
         except OSError as error:
@@ -156,12 +154,10 @@ class _Draft:
             raise _failure(error) from None
 
     def remove(self) -> None:
-        """Remove the file."""
         with suppress(OSError):
             os.unlink(self._draft, dir_fd=self._folder)
 
     def close(self) -> None:
-        """Release the handles."""
         os.close(self._file)
         os.close(self._folder)
 
@@ -175,7 +171,7 @@ class _Draft:
 
 
 def _enter(folder: int, name: str) -> int:
-    """Return the handle of the folder `name` in another one. Make it if it does not exist."""
+    """Open the subdirectory `name`, creating it if needed, and return its descriptor."""
     with suppress(FileExistsError):
         os.mkdir(name, dir_fd=folder)
     return os.open(name, _FOLDER | os.O_NOFOLLOW, dir_fd=folder)
@@ -183,7 +179,7 @@ def _enter(folder: int, name: str) -> int:
 
 @contextmanager
 def _writing() -> Iterator[None]:
-    """Turn errors of the disk into `Failure`. A closed pipe ends the command as usual."""
+    """Convert disk errors to `Failure`. A broken pipe propagates unchanged."""
     try:
         yield
     except BrokenPipeError:

@@ -1,8 +1,8 @@
-"""The files that one `dynamo cp` copies, and the names that their copies get.
+"""Maps the sources of `dynamo cp` to target names.
 
-What a target means depends on its last character, not on what exists. `photos/new` is the name of
-the copy, and `photos/new/` is a folder for it. So a command can be repeated. Only an existing
-folder on this machine needs no slash, unless the source is a single folder.
+The trailing slash decides what a target means, regardless of what exists, so a command is
+idempotent: `photos/new` names the copy, and `photos/new/` a folder for it. Only an existing local
+directory needs no slash, unless the source is a single folder.
 """
 
 from __future__ import annotations
@@ -25,12 +25,10 @@ from dynamo.client.paths import (
 from dynamo.text.phrases import printable
 
 Place = StoredPath | str
-"""A place in the store, or a path on this machine. The path `-` is the standard input or output."""
+"""A path in the store, or a local path. `-` is standard input or output."""
 
 
 class CopyItem(NamedTuple):
-    """A file to copy."""
-
     source: Place
     target: Place
     """A local target is relative to `CopyPlan.folder`."""
@@ -42,10 +40,7 @@ class CopyItem(NamedTuple):
 
 
 def read_place(text: str) -> Place:
-    """Return the place that the user names.
-
-    Without a slash, or with `/`, `./`, `../` or `~/` at its beginning, it is on this machine.
-    """
+    """Parse a path argument. It is local if it has no slash, or starts with /, ./, ../ or ~/."""
     if not text:
         raise Failure("A path is empty. Is a shell variable not set?", WRONG_USE)
     if "/" not in text or text.startswith(("/", "./", "../", "~/")):
@@ -54,7 +49,7 @@ def read_place(text: str) -> Place:
 
 
 class CopyPlan:
-    """The plan for one command. `deep` says that folders may be copied."""
+    """The files that one `dynamo cp` copies. `deep` enables recursion."""
 
     def __init__(
         self, client: NodeClient, sources: Sequence[Place], target: Place, *, deep: bool
@@ -83,11 +78,11 @@ class CopyPlan:
         if isinstance(target, str):
             self.folder = target
             if not self._into and not self._folders[0]:
-                # Another program may rely on a link. So replace the file behind it.
+                # Replace the target of a symbolic link, not the link itself.
                 self.folder, self._name = os.path.split(os.path.realpath(target))
 
     def _require_own_names(self) -> None:
-        """Raise `Failure` if two sources would get the same name, because only one would stay."""
+        """Raise `Failure` if two sources would overwrite each other."""
         names = [_own_name(source) for source in self._sources]
         twice = next((name for name in names if name and names.count(name) > 1), None)
         if twice is not None:
@@ -102,10 +97,7 @@ class CopyPlan:
         return len(self._sources) == 1 and not self._folders[0]
 
     def items(self, client: NodeClient | None = None) -> Iterator[CopyItem]:
-        """Yield all files. Folders are read on the way, so there may be any number.
-
-        Another thread than the one that made the plan needs a `client` of its own.
-        """
+        """Lazily yield the files to copy. Other threads must pass their own `client`."""
         for source, is_folder in zip(self._sources, self._folders, strict=True):
             name = _own_name(source) if self._into else self._name
             if isinstance(source, str):
@@ -178,7 +170,7 @@ class CopyPlan:
         )
 
     def _within(self, name: str) -> Place:
-        """Return the place `name` in the target folder."""
+        """Return the path of `name` within the target folder."""
         if isinstance(self._target, str):
             return name
         return StoredPath(
@@ -200,7 +192,7 @@ class CopyPlan:
         return found
 
     def _is_container(self, target: Place) -> bool:
-        """Return True if the copies get their own names in the target."""
+        """Return True if the target is a folder in which the sources keep their names."""
         if isinstance(target, StoredPath):
             return target.is_folder
         if target.endswith("/") or os.path.basename(target) in (".", ".."):
@@ -215,7 +207,7 @@ def folder_refused(source: Place) -> Failure:
 
 
 def _own_name(place: Place) -> str:
-    """Return the last part of a name. It is "" for `.` and `..`, whose contents are meant."""
+    """Return the base name of a path, or "" for `.` and `..`, whose contents are copied."""
     if isinstance(place, str):
         name = os.path.basename(place.rstrip("/"))
         return "" if name in (".", "..") else name
@@ -227,7 +219,7 @@ def _contains(outer: StoredPath, inner: StoredPath) -> bool:
 
 
 def _walk(folder: str) -> Iterator[tuple[str, int | None, str]]:
-    """Yield the path and size of each file below a folder, and why it cannot be copied."""
+    """Yield (path, size, error message) for each file under a local directory."""
     waiting = [folder]
     while waiting:
         path = waiting.pop()

@@ -1,5 +1,5 @@
-"""The program that the Helm chart runs before and after an upgrade. It replaces pod after pod.
+"""The Helm hooks that perform a rolling upgrade, one pod at a time.
 
-Kubernetes alone would stop the next pod while another node is down, or still gets the writes that
-it has missed. docs/internals/decisions has the reasons.
+Kubernetes alone would stop the next pod while another node is down or still receiving hints. See
+docs/internals/decisions.
 """

@@ -1,4 +1,4 @@
-"""The few requests to the API of Kubernetes that an upgrade needs."""
+"""A minimal Kubernetes API client for rolling upgrades."""
 
 from __future__ import annotations
 
@@ -13,22 +13,20 @@ from dynamo.text.phrases import printable
 
 
 class Pod(NamedTuple):
-    """The pod of a node. One that does not exist has only its name."""
+    """A node's pod. For a missing pod, only `name` is set."""
 
     name: str
     uid: str = ""
     is_outdated: bool = False
-    """True if it was made from an earlier template, and is not being deleted."""
+    """True if the pod was created from an older template and is not terminating."""
 
     is_running: bool = False
-    """True if its container runs."""
 
     is_ready: bool = False
-    """True if it gets clients."""
 
 
 class StatefulSet(NamedTuple):
-    """The pods of a cluster. Requests raise `Failure`, with `TRY_LATER` if time may help."""
+    """The cluster's StatefulSet. Requests raise `Failure`, with `TRY_LATER` if transient."""
 
     name: str
     namespace: str
@@ -37,7 +35,7 @@ class StatefulSet(NamedTuple):
     """Returns the token of the service account, which Kubernetes renews."""
 
     def pods(self) -> list[Pod]:
-        """Return the pods that the set should have, in their order. Without a set it has none."""
+        """Return the desired pods by ordinal, or none if the StatefulSet does not exist."""
         found = self._ask("GET", self._path)
         if found is None:
             return []
@@ -47,17 +45,17 @@ class StatefulSet(NamedTuple):
         return [self._pod(name, found["status"]["updateRevision"]) for name in names]
 
     def drop_rolling_update(self) -> None:
-        """Remove the defaults of RollingUpdate, beside which Kubernetes refuses OnDelete.
+        """Clear the `rollingUpdate` defaults, which conflict with the OnDelete strategy.
 
         Helm 4 cannot remove a field that it has not set.
         """
         self._ask("PATCH", self._path, {"spec": {"updateStrategy": {"rollingUpdate": None}}})
 
     def remove(self, pod: Pod) -> None:
-        """Stop a pod, so that the set makes a new one.
+        """Delete a pod so that the StatefulSet recreates it.
 
-        One that gets clients is evicted. The disruption budget then keeps this and the drain of a
-        machine from stopping a pod each.
+        A ready pod is evicted instead, so that the disruption budget prevents this upgrade and a
+        node drain from stopping two pods at the same time.
         """
         path, options = self._path_of(pod.name), {"preconditions": {"uid": pod.uid}}
         if pod.is_ready:
@@ -89,7 +87,7 @@ class StatefulSet(NamedTuple):
         )
 
     def _ask(self, method: str, path: str, body: object = None) -> Any:
-        """Return the JSON of the answer, or None if the object does not exist."""
+        """Return the JSON response, or None if the object does not exist."""
         kind = "merge-patch+json" if method == "PATCH" else "json"
         connection = self.connect()
         try:

@@ -16,13 +16,13 @@ from dynamo.text.phrases import names, span
 
 POLL_S = 2.0
 NEWS_S = 10.0
-"""Shortest time between two lines about one wait."""
+"""The minimum interval between progress lines."""
 
 PATIENCE_S = 3600.0
-"""Longest wait for one step."""
+"""The timeout for replacing one pod."""
 
 CHECK_S = 60.0
-"""Longest time for the checks before an upgrade."""
+"""The timeout for the pre-upgrade checks."""
 
 AWAY = ("dead", "left")
 
@@ -31,17 +31,17 @@ class ClusterLook(NamedTuple):
     """The cluster as one of its nodes sees it."""
 
     members: Sequence[Json] | None
-    """None if no node has answered."""
+    """None if no node responded."""
 
     waits_for: str
-    """The reason why not all is well, or ""."""
+    """Why the cluster is not healthy, or ""."""
 
 
 def choose_pod(pods: Sequence[Pod], view: ClusterLook) -> Pod | None:
-    """Return the outdated pod that may stop now, if there is one.
+    """Return an outdated pod that is safe to stop now, if any.
 
-    A node that is away already may always be replaced, and that may be what mends it. A pod that is
-    only not ready may still serve the others, so they have to say that it is away.
+    A node that is already down can always be replaced, which may even fix it. An unready pod may
+    still serve its peers, so they must confirm that it is down.
     """
     outdated = [pod for pod in reversed(pods) if pod.is_outdated]
     there = {member["name"] for member in view.members or () if member["liveness"] not in AWAY}
@@ -53,7 +53,7 @@ def choose_pod(pods: Sequence[Pod], view: ClusterLook) -> Pod | None:
 
 
 def why_not_well(pods: Sequence[Pod], view: ClusterLook) -> str:
-    """Return why no further node may stop, or "" if one may."""
+    """Return why it is unsafe to stop another node, or ""."""
     absent = [pod.name for pod in pods if not pod.is_ready]
     if absent and not view.waits_for:
         return f"{names(absent)} {'is' if len(absent) == 1 else 'are'} not ready."
@@ -61,7 +61,7 @@ def why_not_well(pods: Sequence[Pod], view: ClusterLook) -> str:
 
 
 class Rollout:
-    """An upgrade. `session_of` returns a session with the node in the pod of that name."""
+    """A rolling upgrade. `session_of(pod)` returns a session with the node in that pod."""
 
     def __init__(
         self, pods: StatefulSet, session_of: Callable[[str], Session], timing: Timing
@@ -71,7 +71,7 @@ class Rollout:
         self._has_replaced = False
 
     def prepare(self, nodes: int) -> None:
-        """Raise `Failure` if going down to so many nodes would stop a member of the ring."""
+        """Raise `Failure` if scaling down to `nodes` would stop a ring member."""
 
         def check() -> None:
             pods = self._set.pods()
@@ -82,7 +82,7 @@ class Rollout:
         self._retry(check, CHECK_S, "The upgrade was not started, and nothing was changed.")
 
     def replace_pods(self) -> None:
-        """Replace all outdated pods, and return when all nodes are well after the last."""
+        """Replace all outdated pods, and wait until the cluster is healthy."""
         gives_up = (
             f"The upgrade timed out after {span(PATIENCE_S)}, and will stop no more nodes. Old "
             "and new nodes work together. When `dynamo wait` succeeds, run `helm upgrade` again."
@@ -109,7 +109,7 @@ class Rollout:
             )
 
     def _replace_next(self) -> bool:
-        """Stop an outdated pod. Return False if none is left, and all is well."""
+        """Stop an outdated pod. Return False once none is left and the cluster is healthy."""
         pods = self._set.pods()
         is_done = not any(pod.is_outdated for pod in pods)
         if is_done and not self._has_replaced:

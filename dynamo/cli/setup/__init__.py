@@ -1,1 +1,1 @@
-"""The verbs that set up a node on this machine. They need no cluster that answers."""
+"""The subcommands that set up a local node. They need no running cluster."""

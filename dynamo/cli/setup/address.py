@@ -14,7 +14,7 @@ import click
 from dynamo.client.node_list import is_loopback
 
 ELSEWHERE = (("192.0.2.1", 9), ("2001:db8::1", 9))
-"""Addresses that no machine has (RFC 5737, 3849). The way there is the way out of this machine."""
+"""Documentation addresses (RFC 5737, 3849), used to find the default route."""
 
 LOOPBACK = "127.0.0.1"
 
@@ -34,9 +34,9 @@ def check_address(text: str) -> str:
 
 
 def choose_address(seeds: Sequence[str] = ()) -> str:
-    """Return the address with which this machine reaches the first seed, or the network.
+    """Choose and print the local address that routes to the first seed or the default gateway.
 
-    Tell the user which one it is. If there are several and no route decides, ask on a terminal.
+    Without a route, prompt on a terminal if there are several addresses.
     """
     host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
     seed = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
@@ -61,7 +61,7 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
 
 
 def _way_to(there: tuple[str, int]) -> str:
-    """Return this machine's address on the way to another one, or "" if there is no way."""
+    """Return the local source address for reaching `there`, or "" if there is no route."""
     try:
         family = socket.getaddrinfo(*there, type=socket.SOCK_DGRAM)[0][0]
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -69,12 +69,12 @@ def _way_to(there: tuple[str, int]) -> str:
             own = str(probe.getsockname()[0])
     except (OSError, OverflowError, UnicodeError):
         return ""
-    # Such an IPv6 address only works together with the name of an interface.
+    # A link-local IPv6 address is unusable without an interface name.
     return "" if ":" in own and ipaddress.ip_address(own).is_link_local else own
 
 
 def _interface_addresses() -> Iterator[str]:
-    """Yield the IPv4 address of each interface that is up. Only Linux tells them."""
+    """Yield the IPv4 address of each interface that is up (Linux only)."""
     if sys.platform != "linux":
         return
     from fcntl import ioctl
@@ -90,10 +90,10 @@ def _interface_addresses() -> Iterator[str]:
 
 
 def with_port(host: str, port: int) -> str:
-    """Return a host and a port as a configuration has them."""
+    """Format HOST:PORT, with brackets for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def anywhere(address: str) -> str:
-    """Return the host that stands for all addresses of the same family as `address`."""
+    """Return the wildcard address of the same family as `address`."""
     return "::" if ":" in address else "0.0.0.0"

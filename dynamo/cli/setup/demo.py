@@ -1,4 +1,4 @@
-"""The verb `dynamo demo`."""
+"""The subcommand `dynamo demo`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,6 @@ import click
 @click.argument("options", nargs=-1, type=click.UNPROCESSED, metavar="[OPTIONS]")
 def command(options: tuple[str, ...]) -> None:
     """Run a small cluster on this machine, to try it out."""
-    # The demo gets a process of its own kind, because it needs Twisted. `-P` keeps a folder named
-    # dynamo in the current folder from being taken for the package.
+    # The demo needs Twisted, so it runs as a separate program. `-P` keeps a local directory named
+    # dynamo from shadowing the package.
     os.execv(sys.executable, [sys.executable, "-P", "-m", "dynamo.demo", *options])

@@ -1,4 +1,4 @@
-"""The verb `dynamo expand`."""
+"""The subcommand `dynamo expand`."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from dynamo.config import Config
 
 NOTICE_S = 10.0
-"""Seconds in which a running node notices that it should start again."""
+"""The timeout for a running node to notice a restart request."""
 
 START_S = 120.0
-"""Seconds in which it then serves again."""
+"""The timeout for the node to restart."""
 
 KEYS_S = 30.0
-"""Seconds in which the cluster then has its first key and its admin token."""
+"""The timeout for the cluster to create its first access key and admin token."""
 
 
 @click.command()
@@ -82,7 +82,7 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
 
 
 def _choose_secret(configs: Sequence[Config], given: str) -> str:
-    """Return the secret that the nodes have or are `given`, or else a new one."""
+    """Return the existing or `given` cluster secret, or generate one."""
     from dynamo.config.secret_folder import new_secret
     from dynamo.config.secret_strength import is_weak
 
@@ -117,7 +117,7 @@ def _choose_host(config: Config, address: str | None) -> str:
 
 
 def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
-    """Return the members that are not among `configs`. If no node tells, return such seeds."""
+    """Return the members not covered by `configs`, or the other seeds if no node responds."""
     own = {config.node.name for config in configs}
     for config in configs:
         with suppress(OSError, HTTPException, Failure, KeyError):
@@ -129,7 +129,7 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
 
 
 def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
-    """Store the new configurations and the secret. Return for each node if anything is new."""
+    """Write the new configurations and the secret. Return whether each node changed."""
     from dynamo.config import ConfigError
     from dynamo.config.expansion import expanded_values, store_expansion
 
@@ -149,7 +149,7 @@ def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
 
 
 def _restart(session: Session, config: Config) -> bool:
-    """Let a node start again with its new configuration. Return False if it does not run."""
+    """Restart a node with its new configuration. Return False if it was not restarted."""
     from dynamo.config import restart_request
     from dynamo.config.seed_inquiry import ask_seeds, is_certified_by
     from dynamo.kernel.wire.member_certificates import authority
@@ -180,7 +180,7 @@ def _restart(session: Session, config: Config) -> bool:
 
 
 def _wait(session: Session, is_done: Callable[[], bool], seconds: float) -> bool:
-    """Wait until `is_done()`. Return False if that takes longer than so many seconds."""
+    """Poll until `is_done()`. Return False on timeout."""
     end = session.timing.now() + seconds
     while not is_done():
         if session.timing.now() >= end:
@@ -190,7 +190,7 @@ def _wait(session: Session, is_done: Callable[[], bool], seconds: float) -> bool
 
 
 def _credentials(configs: Sequence[Config]) -> dict[str, str]:
-    """Return a word for a shell for each credential that these nodes have, by its variable."""
+    """Map environment variables to shell expressions that read the nodes' credential files."""
     from dynamo.config.secret_folder import SecretFolder
     from dynamo.config.suggested_commands import credential
 

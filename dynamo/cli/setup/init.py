@@ -1,4 +1,4 @@
-"""The verb `dynamo init`."""
+"""The subcommand `dynamo init`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SET_ELSEWHERE = (
     f"{SECRET}_FILE",
     f"{SECRET}S",
 )
-"""With one of these variables, the file alone does not say to which cluster the node belongs."""
+"""Environment variables that can override which cluster the node belongs to."""
 
 HEAD = "# `dynamo init` has written this. All other settings have their defaults.\n"
 
@@ -89,7 +89,7 @@ def command(
             "opens it to other machines. To reconfigure it, such as with another secret, rename "
             f"{conf} first. Use the same name and data_dir, or the node will not find its files."
         )
-    # This needs packages that take long to import.
+    # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError
 
     address = check_address(address) if address else choose_address(seeds)
@@ -119,10 +119,7 @@ def command(
 
 
 def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
-    """Add the address to the name of a new node if a seed has the same host name.
-
-    Machines that were made from one image often have.
-    """
+    """Append the address to a new node's name if a seed has the same host name, as clones do."""
     from dynamo.config.first_start import other_seeds
     from dynamo.config.seed_inquiry import has_seed_named
     from dynamo.config.yaml_file import resolve
@@ -136,7 +133,7 @@ def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
 
 
 def _configure(conf: str, values: dict[str, Any]) -> Config:
-    """Write the configuration file and the secret. If anything is wrong, no file stays."""
+    """Write the configuration file and the secret. On error, remove the configuration again."""
     from dynamo.config.environment import only_used
     from dynamo.config.secret_files import has_secrets
     from dynamo.config.secret_folder import SecretFolder
@@ -165,10 +162,10 @@ def _configure(conf: str, values: dict[str, Any]) -> Config:
 
 
 def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
-    """Return the name of the cluster, and the secret to store, which may be "".
+    """Return the cluster name, and the secret to store ("" for none).
 
-    A new cluster gets a name of its own. But whoever brings a secret may configure all nodes before
-    one of them runs. They could not ask each other, so they keep the default.
+    A new cluster gets a generated name, unless the user supplies the secret. In that case all nodes
+    may be configured before any is running, so they keep the default name.
     """
     from dynamo.config.cluster_name import ask_name, derive_name
     from dynamo.config.first_start import other_seeds
@@ -197,7 +194,7 @@ def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
 
 
 def _store_secret(config: Config, secret: str) -> None:
-    """Store the secret of the cluster. Keep a former one: files may be encrypted with it."""
+    """Store the cluster secret. Back up any previous one: files may be encrypted with it."""
     from dynamo.config.secret_folder import SecretFolder
 
     folder = SecretFolder(config.node.data_dir)

@@ -1,4 +1,4 @@
-"""The verb `dynamo invite`."""
+"""The subcommand `dynamo invite`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def command(conf: str | None) -> None:
     Run this on an existing node, as the node's user. The printed command contains the cluster
     secret, if there is one, which grants full access to the cluster.
     """
-    # These need packages that take long to import.
+    # Imported lazily to keep startup fast.
     import msgspec
 
     from dynamo.config.seed_inquiry import ask_seeds, serves_everybody

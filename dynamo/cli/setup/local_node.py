@@ -1,4 +1,4 @@
-"""The node on this machine: where its configuration is, and how to add another one."""
+"""Finds and loads the local node's configuration for the setup subcommands."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ CONF_HELP = (
 
 
 def _note_file() -> Path | None:
-    """Return the file with the path that `dynamo init` has last written, if this user has one."""
+    """Return the state file that records the last configuration written by `dynamo init`."""
     memory = memory_file()
     return Path(memory).with_name("last_conf") if memory else None
 
 
 def remember_conf(path: str) -> None:
-    """Note where the configuration is, so that other verbs find it from any folder."""
+    """Record the configuration's path, so that other subcommands find it from any directory."""
     with suppress(OSError):
         if note := _note_file():
             note.parent.mkdir(parents=True, exist_ok=True)
@@ -58,8 +58,8 @@ def find_conf() -> str:
 
 
 def load_conf(path: str, environ: Mapping[str, str]) -> Config:
-    """Return a configuration with the secret of its node. Raise `Failure` if it is not valid."""
-    # These need packages that take long to import.
+    """Load a configuration, including the node's stored secret. Raise `Failure` if invalid."""
+    # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError, load
     from dynamo.config.cluster_name import with_adopted_name
     from dynamo.config.first_start import with_secret
@@ -72,7 +72,7 @@ def load_conf(path: str, environ: Mapping[str, str]) -> Config:
 
 
 def invitation_notes(config: Config) -> Iterator[str]:
-    """Yield what the other machine needs before it runs the command of `dynamo invite`."""
+    """Yield the prerequisites for running the join command on another machine."""
     if source := _install_source():
         yield f"If the other machine lacks dynamo, install it there:  pipx install {quote(source)}"
     if config.cluster.tls.cert is not None:

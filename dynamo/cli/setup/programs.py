@@ -10,9 +10,9 @@ from typing import NoReturn
 
 
 def find_program(name: str) -> str | None:
-    """Return the path of a program of this installation, or None.
+    """Return the path of an executable of this installation, or None.
 
-    It lies beside Python in an environment, and beside this command after `pip install --user`.
+    It is next to Python in a virtual environment, or next to `dynamo` after `pip install --user`.
     """
     for neighbour in (sys.executable, os.path.realpath(sys.argv[0])):
         if os.access(path := os.path.join(os.path.dirname(neighbour), name), os.X_OK):
@@ -21,7 +21,7 @@ def find_program(name: str) -> str | None:
 
 
 def start_command(conf: str) -> str:
-    """Return the command that starts a node from any folder, as a user of this shell types it."""
+    """Return a shell command that starts the node from any directory."""
     own, on_path = find_program("dynamo"), shutil.which("dynamo")
     if own is None:
         program = [sys.executable, "-m", "dynamo.cli"]
@@ -36,7 +36,7 @@ def list_twistd_arguments(conf: str | None) -> list[str]:
 
 
 def run_node(conf: str | None) -> NoReturn:
-    """Replace this process by a node. Without `conf`, it has its settings from the environment."""
+    """Exec a node. Without `conf`, the settings come from the environment."""
     twistd = find_program("twistd")
     code = "from twisted.scripts.twistd import run; run()"
     words = [twistd] if twistd else [sys.executable, "-P", "-c", code]

@@ -1,4 +1,4 @@
-"""The verb `dynamo start`."""
+"""The subcommand `dynamo start`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def command(conf: str | None) -> None:
 
 
 def _refuse_service(conf: str) -> None:
-    """Raise `Failure` if systemd runs this node. It could not use the files of another user."""
+    """Raise `Failure` if systemd manages this node, which could not use another user's files."""
     with suppress(OSError):
         if os.path.abspath(conf) in Path(UNIT_FILE).read_text(errors="replace").split():
             raise Failure(

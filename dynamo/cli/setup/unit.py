@@ -1,4 +1,4 @@
-"""The verb `dynamo unit`."""
+"""The subcommand `dynamo unit`."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def _has_user() -> bool:
 
 
 def _quoted(path: str) -> str:
-    """Return a path as a word in a unit file."""
+    """Quote a path for a systemd unit file."""
     path = path.replace("%", "%%").replace("$", "$$")
     if path.isprintable() and not any(c in path for c in " '\"\\"):
         return path
@@ -148,7 +148,7 @@ def _quoted(path: str) -> str:
 
 
 def _closed_folder(path: str) -> str:
-    """Return the first folder above `path` that other users cannot enter, or ""."""
+    """Return the outermost ancestor of `path` that other users cannot enter, or ""."""
     found = ""
     while path != "/":
         path = os.path.dirname(path)

@@ -1,4 +1,1 @@
-"""The console: web pages for people, which use `/v1` like any client. It only adds routes.
-
-`api` serves the files of `static/`, and `scripts` joins their scripts.
-"""
+"""The web console, an ordinary client of `/v1`. `api` serves `static/`; `scripts` bundles it."""

@@ -1,9 +1,4 @@
-"""The console: the web pages for people, which every node serves.
-
-The pages are the plain files of `dynamo/features/console/static`. They use the documented `/v1` API
-and nothing else. Browsers get the scripts joined (`dynamo.features.console.scripts`), and all files
-compressed.
-"""
+"""Serves the web console from `static/`, with scripts bundled and all files compressed."""
 
 from __future__ import annotations
 
@@ -44,7 +39,7 @@ TYPES = {
     "svg": b"image/svg+xml",
 }
 DOCUMENTS = (".html", ".svg")
-"""Endings of files that a browser can show alone, so that they need a policy."""
+"""The file types that a browser renders as documents, which need a Content-Security-Policy."""
 
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; "
@@ -54,16 +49,16 @@ POLICY = (
 
 
 class _Greeting(msgspec.Struct, kw_only=True):
-    """Where to begin. Only a client with a credential is told names."""
+    """The API's entry points. `node` and `cluster` are omitted for unauthenticated clients."""
 
     service: str = "dynamo"
     node: str | UnsetType = UNSET
     cluster: str | UnsetType = UNSET
     openapi: str = "/openapi.json"
-    """The description of all routes, for programs."""
+    """The path of the OpenAPI document."""
 
     reference: str = "/#/api"
-    """The same as a page, for a browser."""
+    """The path of the API reference in the console."""
 
     links: tuple[str, ...] = LINKS
 
@@ -82,7 +77,6 @@ class ConsoleApi:
     """The node's name."""
 
     cluster: str
-    """The cluster's name."""
 
     def __attrs_post_init__(self) -> None:
         read_files()  # An upgrade may replace the files while this node still runs.
@@ -160,7 +154,7 @@ class ConsoleApi:
 
 
 def _to_console(request: Request) -> Answer:
-    """Return a redirect to the console. It is relative, as a proxy may have a path before ours."""
+    """Redirect to the console with a relative URL, since a proxy may add a path prefix."""
     return Answer(303, [(b"Location", b"./" if request.path == b"/console" else b"../")])
 
 
@@ -180,7 +174,7 @@ def load_files() -> dict[str, Answer]:
 
 
 def _read(folder: Traversable, prefix: str) -> Iterable[tuple[str, bytes]]:
-    """Yield the path and the content of each file in a folder and the folders below it."""
+    """Yield the path and content of each servable file under a directory."""
     for entry in folder.iterdir():
         if entry.is_dir():
             yield from _read(entry, f"{prefix}{entry.name}/")
@@ -204,10 +198,7 @@ def _answer(name: str, content: bytes) -> Answer:
 
 @cache
 def _packed(file: str) -> Answer:
-    """Return the response for a file with its body compressed. Other bytes need another ETag.
-
-    Most nodes never show the console, so a file is compressed when a browser first asks for it.
-    """
+    """Return a file's gzip response, with its own ETag. Lazy, as few nodes serve the console."""
     answer = load_files()[file]
     headers = [(n, v[:-1] + b'-gzip"' if n == b"ETag" else v) for n, v in answer.headers]
     body = gzip.compress(answer.body, mtime=0)

@@ -1,10 +1,8 @@
-"""Joins the modules of the console, so that a browser needs one request for a page.
+"""A minimal JavaScript bundler, so that a console page loads in one request.
 
-`app.js` is served with all modules that it imports. A page that it loads later is served with
-those that only such pages import. Each module becomes a function that runs once.
-
-This is no parser of JavaScript. It knows the forms of `import` and `export` that the console uses,
-at the beginning of a line. Modules must not import each other in a circle.
+`app.js` is bundled with its imports, and each lazily loaded page with the imports that `app.js`
+lacks. Only the console's forms of `import` and `export` are recognized, at the start of a line.
+Circular imports are not supported.
 """
 
 from __future__ import annotations
@@ -65,7 +63,7 @@ def _join(main: str, names: list[str], sources: Mapping[str, str]) -> str:
 
 
 def _exports(text: str) -> dict[str, str]:
-    """Return the names that a module exports, each with the name that it has inside."""
+    """Map a module's exported names to their local names."""
     found = {name: name for _, name in _DECLARED.findall(text)}
     for listed in _LISTED.findall(text):
         found |= {words[-1]: words[0] for words in map(str.split, listed.split(","))}

@@ -1,1 +1,1 @@
-"""The room of a cluster: how much is left, and when it will be full."""
+"""Cluster capacity: free space, growth and forecasts."""

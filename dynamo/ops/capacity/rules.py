@@ -1,8 +1,8 @@
-"""The room of a cluster: how much is left, how fast it fills, and when it will be full.
+"""Computes the cluster's remaining capacity, growth rate and time until full.
 
-Each node notes once an hour how much its disk holds, and how much all buckets hold. From these
-samples it knows the pace of its own disk, and tells it to the others. A cluster is full when its
-first disk is, because the ring gives each member a fixed share of all new files.
+Each node samples its disk usage and the total bucket size hourly, and reports its disk's growth
+rate to its peers. The cluster is full as soon as one disk is, because the ring gives each member a
+fixed share of new files.
 """
 
 from __future__ import annotations
@@ -17,60 +17,56 @@ DAY_S = 24 * HOUR_S
 WEEK_S = 7 * DAY_S
 
 SETTLED_S = 60.0
-"""Seconds after which copies count as having stopped moving."""
+"""Rebalancing counts as finished after this many seconds without transfers."""
 
 SAMPLES_MAX = 120
-"""Samples that a history keeps: those of the last day, and one a day for three months."""
+"""The history size: hourly samples for one day, and daily samples for three months."""
 
 
 class RoomSample(NamedTuple):
-    """The bytes that were used at one moment."""
+    """Disk and bucket usage at one point in time."""
 
     at: int
     """Seconds since the epoch."""
 
     files: int
-    """The size of all buckets. Each file counts once, however many copies it has."""
+    """The logical size of all buckets, excluding replication."""
 
     disk: int
-    """The used part of this node's disk, with all that other programs store there."""
+    """The bytes used on this node's disk, including data of other programs."""
 
 
 class DiskPace(NamedTuple):
-    """The pace at which a disk fills."""
+    """The growth rate of a disk's usage."""
 
     bytes_per_day: int
-    """It is negative if the disk gets emptier."""
+    """Negative if usage is shrinking."""
 
     known_s: float
-    """The length of time over which the pace was measured."""
+    """The period over which the rate was measured."""
 
 
 @attrs.frozen
 class RoomHistory:
-    """The samples of one node, the oldest first.
-
-    A wrong clock may have left samples that lie in the future. They are ignored.
-    """
+    """One node's usage samples, oldest first. Future samples from a wrong clock are ignored."""
 
     samples: tuple[RoomSample, ...] = ()
 
     steady_since: int = 0
-    """The last time at which copies moved between nodes. That is no growth, so the pace of the disk
-    ignores older samples."""
+    """The last time of rebalancing. That is not growth, so the disk's rate ignores older
+    samples."""
 
     def until(self, now: float) -> list[RoomSample]:
-        """Return the samples up to a time."""
         return [sample for sample in self.samples if sample.at <= now]
 
     def is_due(self, now: float) -> bool:
-        """Return True if the last hour has no sample, or if copies have stopped moving since."""
+        """Return True if there is no sample from the last hour, or since rebalancing ended."""
         has_settled = now - self.steady_since >= SETTLED_S
         earliest = max(now - HOUR_S + 1, self.steady_since if has_settled else 0)
         return all(sample.at < earliest for sample in self.until(now))
 
     def add(self, new: RoomSample) -> RoomHistory:
-        """Return the history with one more sample. Of earlier days only the first sample stays."""
+        """Return the history with `new` added, and earlier days thinned to one sample each."""
         kept: list[RoomSample] = []
         for sample in sorted((*self.samples, new)):
             is_first_of_day = not kept or kept[-1].at // DAY_S != sample.at // DAY_S
@@ -80,9 +76,9 @@ class RoomHistory:
         return RoomHistory(tuple(sorted(nearest)), min(self.steady_since, new.at))
 
     def disk_pace(self, now: float, used: int, free: int) -> DiskPace | None:
-        """Return the pace of the last week, or None if less than an hour is known.
+        """Return the growth rate over the last week, or None with less than an hour of history.
 
-        If the disk would be full within a week at the faster pace of the last day, return that one.
+        The last day's rate is used instead if it is higher and would fill the disk within a week.
         """
         steady = [sample for sample in self.until(now) if sample.at >= self.steady_since]
         starts = (_start(steady, now, seconds) for seconds in (WEEK_S, DAY_S))
@@ -98,10 +94,7 @@ class RoomHistory:
         return day if is_urgent else week
 
     def growth(self, now: float, files: int) -> tuple[int, float] | None:
-        """Return the bytes by which the buckets grew in about the last week, and its seconds.
-
-        Return None if less than an hour is known.
-        """
+        """Return bucket growth over about a week as (bytes, seconds); None in the first hour."""
         start = _start(self.until(now), now, WEEK_S)
         return None if start is None else (files - start.files, now - start.at)
 
@@ -113,50 +106,48 @@ def _start(samples: Sequence[RoomSample], now: float, seconds: float) -> RoomSam
 
 
 def seconds_until_full(free: int, bytes_per_day: int | None) -> float | None:
-    """Return when a disk will be full at this pace, or None if it does not fill."""
+    """Return the time until a disk is full, or None if its usage is not growing."""
     return free * DAY_S / bytes_per_day if bytes_per_day and bytes_per_day > 0 else None
 
 
 @attrs.frozen(kw_only=True)
 class MemberDisk:
-    """The disk of one member."""
-
     node: str
     """The member's host."""
 
     id: str
-    """It is equal for members that share a disk, and empty if that is not known."""
+    """The file system id, equal for members that share a disk. Empty if unknown."""
 
     size: int
 
     free: int
-    """The bytes that new copies can take."""
+    """The bytes available for new replicas."""
 
     bytes_per_day: int | None
 
     share: float
-    """The part of all files of which the member has a copy."""
+    """The fraction of all files of which the member holds a replica."""
 
 
 @attrs.frozen
 class Capacity:
-    """The room on all disks together. A disk that several members share counts once."""
+    """The combined capacity of all disks. A shared disk counts once."""
 
     size: int
     free: int
 
     fits: int
-    """The bytes of new files that fit, with all their copies, until the first disk is full."""
+    """The logical bytes that can still be stored before the first disk is full."""
 
     full_in_s: float | None
-    """The time until the first disk is full at its pace, None if no disk is known to fill."""
+    """The time until the first disk is full, or None if no disk is known to be filling."""
 
     full_first: str | None
-    """The node with that disk."""
+    """The node whose disk will be full first."""
 
 
 def find_capacity(members: Iterable[MemberDisk]) -> Capacity | None:
-    """Return the room on the disks of these members, or None if none of them stores files."""
+    """Return the combined capacity of these members, or None if none stores files."""
     by_id: dict[tuple[str, str], list[MemberDisk]] = {}
     for member in members:
         if member.share > 0:

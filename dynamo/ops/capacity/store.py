@@ -1,8 +1,6 @@
-"""The stored history of the room (`dynamo.ops.capacity.rules`), and what it says about this node's
-disk.
+"""Persists this node's disk usage history, and derives its growth rate.
 
-The history is one row of `meta`, of at most 3 kB. Nothing depends on it. So if it is damaged, the
-node begins a new one.
+The history is one `meta` row of at most 3 kB. It is only advisory, and is reset if corrupt.
 """
 
 from __future__ import annotations
@@ -24,8 +22,8 @@ from dynamo.log import make_logger
 from dynamo.ops.capacity.rules import DiskPace, RoomHistory, RoomSample
 
 ROOM = b"room:1"
-"""The row of `meta`. It has `RoomHistory.steady_since`, and then the samples. Another layout needs
-another number."""
+"""The key in `meta`. The value is `steady_since` followed by the samples. A format change needs a
+new suffix."""
 
 _STEADY_SINCE = struct.Struct(">q")
 _SAMPLE = struct.Struct(">qqq")
@@ -48,7 +46,7 @@ def usable_bytes(space: DiskSpace) -> int:
 
 @attrs.define(eq=False)
 class RoomStore:
-    """The history of one node. `wall_clock` returns seconds since the epoch."""
+    """One node's usage history. `wall_clock` returns Unix time."""
 
     disk: Disk
     committer: GroupCommitter
@@ -56,10 +54,9 @@ class RoomStore:
     history: RoomHistory = attrs.field(factory=RoomHistory)
 
     pace: DiskPace | None = None
-    """The pace of this node's disk, as `measure` has last found it."""
+    """The disk's growth rate at the last `measure`."""
 
     def load(self) -> None:
-        """Load the history from the data directory."""
         try:
             data = read_fact(self.disk.engine.view(), ROOM)
             if data is not None:
@@ -71,7 +68,7 @@ class RoomStore:
         self.measure()
 
     def measure(self) -> None:
-        """Find the pace of the disk from the history and from what it holds now."""
+        """Recompute the disk's growth rate from the history and the current usage."""
         space = self.disk.health.space
         if space is not None:
             used, free = space.size - space.free, usable_bytes(space)
@@ -79,7 +76,7 @@ class RoomStore:
             self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
 
     def note_moving(self) -> None:
-        """Note that copies move between nodes now. The next sample stores it."""
+        """Record that rebalancing is in progress. This is persisted with the next sample."""
         self.history = attrs.evolve(self.history, steady_since=int(self.wall_clock()))
 
     def add(self, files: int, space: DiskSpace) -> Deferred[None]:

@@ -1,4 +1,4 @@
-"""The watch over the room of the cluster: its samples, `GET /v1/room`, and its metrics."""
+"""Capacity monitoring: periodic samples, `GET /v1/room` and the capacity metrics."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ from dynamo.ops.erasure_coding_forecasts import CodeForecasts
 from dynamo.text.timestamps import timestamp
 
 LISTED_MAX = 100
-"""The largest buckets that `GET /v1/room` lists."""
+"""The maximum number of buckets in `GET /v1/room`, largest first."""
 
 METERED_MAX = 1000
-"""The largest buckets that have metrics of their own."""
+"""The maximum number of buckets with per-bucket metrics, largest first."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class RoomWatch:
-    """The room of the cluster, as one node sees it."""
+    """One node's view of the cluster's capacity."""
 
     store: RoomStore
     totals: BucketTotals
@@ -46,7 +46,7 @@ class RoomWatch:
     codes: CodeForecasts = attrs.field(factory=CodeForecasts)
 
     _largest: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
-    """The buckets as they were last counted, by name, the largest first."""
+    """The (name, totals) of each bucket at the last count, largest first."""
 
     _file_systems: dict[str, str] = attrs.field(factory=dict)
     """The last known file system of each member. A member that is down keeps its share of it."""
@@ -56,7 +56,7 @@ class RoomWatch:
     _is_stopped: bool = False
 
     def look(self) -> None:
-        """Measure the pace of the disk, and take a sample if one is due. Call this regularly."""
+        """Update the growth rate, and take a sample if one is due. Called periodically."""
         store, view = self.store, self.totals.view
         if store.disk.health.space is None or not view.joined:
             return
@@ -70,7 +70,6 @@ class RoomWatch:
             )
 
     def stop(self) -> None:
-        """Store nothing more."""
         self._is_stopped = True
 
     async def _sample(self) -> None:
@@ -84,7 +83,7 @@ class RoomWatch:
             self._is_sampling = False
 
     async def _count(self) -> int | None:
-        """Count the buckets, and return their size. Return None if no member answers."""
+        """Refresh the bucket totals and return their sum, or None if no member responds."""
         buckets = list(self.buckets.live.values())
         self._counted_at = self.totals.clock.seconds()
         found = await self.totals.of(buckets) if buckets else {}
@@ -92,7 +91,7 @@ class RoomWatch:
         return sum(total.bytes for total in found.values()) if found or not buckets else None
 
     async def report(self) -> RoomJson:
-        """Return the answer of `GET /v1/room`. What nobody knows is None."""
+        """Build the response of `GET /v1/room`. Unknown values are None."""
         view, history = self.totals.view, self.store.history
         await view.refresh()
         used = await self._count() if view.joined else None
@@ -131,17 +130,17 @@ class RoomWatch:
         return hosts_of(member.name for member in self.totals.view.ring.members)
 
     def _shares(self) -> dict[str, float]:
-        """Return for each member of the ring the part of all files of which it has a copy."""
+        """Return the fraction of all files that each ring member stores."""
         ring = self.totals.view.ring
         owned = {member.name: ring.partitions_owned(member.name) for member in ring.members}
         whole, copies = max(sum(owned.values()), 1), self._copies()
         return {name: copies * count / whole for name, count in owned.items()}
 
     def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
-        """Yield the disks of the members that have a share, if they tell of theirs."""
+        """Yield the known disks of the members in `shares`."""
         view = self.totals.view
         members = view.members()
-        # A process that is away has its part on the disk of which the others tell.
+        # For a process that is down, use the disk reported by another process of its host.
         of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
         for host in {host_of(member.name) for member in view.ring.members if member.size}:
             of_hosts.pop(host, None)  # Each of its processes has a disk of its own.
@@ -166,10 +165,10 @@ class RoomWatch:
                 )
 
     async def count_for_metrics(self) -> None:
-        """Count the buckets again, unless that was done a moment ago.
+        """Refresh the bucket totals unless they are recent.
 
-        Every node is scraped, and a count asks every member. So the moment lasts a second for each
-        member, and no node is asked more than once a second.
+        Every node is scraped, and each refresh queries every member. Caching for one second per
+        member limits the load on each node to one query per second.
         """
         view, last = self.totals.view, self._counted_at
         if view.joined and (

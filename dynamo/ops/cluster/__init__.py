@@ -1,1 +1,1 @@
-"""The routes for members, health and changes of the ring."""
+"""The routes for membership, health checks and ring changes."""

@@ -1,4 +1,4 @@
-"""The status of a host, from those of its processes."""
+"""Aggregates the statuses of a host's processes into one host status."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 _LIVENESSES = ("alive", "suspect", "dead", "left")
 _ROLES = ("active", "leaving", "joining")
-"""A host has the first liveness and the first role that any of its processes has."""
+"""In order of precedence: a host gets the first value that any of its processes has."""
 
 
 def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatus]]:
@@ -27,12 +27,11 @@ def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatu
 
 
 def host_statuses(members: Iterable[MemberStatus]) -> list[MemberStatus]:
-    """Return the status of each host, by name."""
     return [host_status(processes) for processes in group_by_host(members).values()]
 
 
 def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
-    """Return the status of the host with these processes, of which the first comes first."""
+    """Combine the statuses of a host's processes. The primary process must come first."""
     first = processes[0]
     best = min(processes, key=lambda each: _LIVENESSES.index(each.liveness))
     return attrs.evolve(
@@ -55,7 +54,7 @@ def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
 
 
 def _storing(processes: Sequence[MemberStatus]) -> Sequence[MemberStatus]:
-    """Return the processes without a first one whose data directory is none of the disks."""
+    """Return the processes, omitting the primary if its directory is not a listed disk."""
     disks = processes[0].disks
     return processes[1:] if disks and all(disk.index for disk in disks) else processes
 

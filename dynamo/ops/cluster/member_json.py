@@ -23,7 +23,7 @@ from dynamo.text.timestamps import timestamp
 
 
 class ProcessJson(msgspec.Struct):
-    """A process of a node. What it does not report, or while it is away, is null."""
+    """A process of a node. Fields are null if it is down or does not report them."""
 
     name: str
     api: str
@@ -37,18 +37,18 @@ class ProcessJson(msgspec.Struct):
     liveness: Liveness
     role: Literal["joining", "active", "leaving"]
     incarnation: int
-    """It rises with every start, and whenever the member refutes a suspicion."""
+    """The SWIM incarnation number. It increases at each start and each refuted suspicion."""
 
     objects: int
     bytes: int
     hints: int
-    """Copies that it keeps for owners that were away."""
+    """The number of hints held for other owners."""
 
     last_heard: float | None
-    """Seconds since its last message, None for the node that answers."""
+    """Seconds since the member's last message. Null for the queried node."""
 
     refill: Progress | None
-    """The recovery from a lost disk, None if nothing is missing."""
+    """The progress of disk recovery, or null if none is running."""
 
     version: str | None
     started: Moment | None
@@ -59,31 +59,31 @@ class ProcessJson(msgspec.Struct):
     partitions: int
     requests_per_second: float | None
     p99: float | None
-    """Seconds in which 99 of 100 requests were answered."""
+    """The p99 request latency in seconds."""
 
     failed_last_hour: int | None
     round_trip: float | None
-    """Seconds that it needed to answer the node that was asked, None for that one."""
+    """The round-trip time from the queried node in seconds. Null for that node itself."""
 
     sync: float | None
-    """Seconds that its disk usually needs to make a write durable."""
+    """The typical disk sync latency in seconds."""
 
 
 class DiskJson(msgspec.Struct):
     """A disk of a node."""
 
     name: str
-    """The name of its process."""
+    """The name of the process that serves the disk."""
 
     folder: str | None
-    """None if the node has lost its list of disks, and has not found this one."""
+    """The directory. Null if the node has lost its disk list and has not found this disk."""
 
     state: Literal["well", "joining", "leaving", "restoring", "full", "away"]
     fault: str | None
-    """The reason why it cannot be used, such as "is read-only"."""
+    """Why the disk is unusable, such as "is read-only"."""
 
     size: int
-    """The bytes of its file system. While that is not known, those by which it has its share."""
+    """The file system size in bytes or, while that is unknown, the size used for weighting."""
 
     free: int | None
     objects: int | None
@@ -91,17 +91,17 @@ class DiskJson(msgspec.Struct):
 
 
 class MemberJson(ProcessJson):
-    """A node, with the sums of its processes."""
+    """A node, with totals over its processes."""
 
     processes: list[ProcessJson] | UnsetType = UNSET
-    """Only if it has several."""
+    """Present only for a multi-process node."""
 
     disks: list[DiskJson] | UnsetType = UNSET
-    """Only if it lists disks."""
+    """Present only for a node with a disk list."""
 
 
 def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
-    """Return a node as it is sent to clients. If it has several processes, they are listed."""
+    """Build a node's JSON from the statuses of its processes."""
     parts = [member_json(process, ring) for process in processes]
     first = processes[0]
     if len(parts) == 1 and not (index_of(first.name) or first.disks):
@@ -139,7 +139,7 @@ def _disk_json(name: str, disk: HostDisk, process: ProcessJson | None, ring: Rin
 
 
 def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
-    """Return a member as it is sent to clients. `ring` is the one that reads use."""
+    """Build a member's JSON. `ring` is the ring used for reads."""
     fields, traffic = attrs.asdict(member, recurse=False), member.traffic
     del fields["traffic"], fields["started"], fields["disks"]
     return ProcessJson(
@@ -153,10 +153,7 @@ def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
 
 
 def traffic_json(members: Collection[MemberJson]) -> dict[str, Any]:
-    """Return the traffic of the whole cluster, from the JSON of its members.
-
-    Members that do not tell their traffic are left out. `p99` is that of the slowest member.
-    """
+    """Sum the request statistics that the members report. `p99` is the maximum."""
 
     def known(field: str) -> list[Any]:
         return [value for member in members if (value := getattr(member, field)) is not None]

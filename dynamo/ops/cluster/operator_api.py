@@ -92,7 +92,7 @@ class OperatorApi:
         return json_answer(HealthJson("ready", node=self._name(request)))
 
     def _name(self, request: Request) -> str | UnsetType:
-        """Return the node's name for an answer, unless the client is a stranger."""
+        """Return the node's name, unless the client is unauthenticated."""
         return UNSET if request.access.kind == "nobody" else host_of(self.view.name)
 
     @app.route("/metrics", methods=["GET"])
@@ -212,7 +212,7 @@ def _time(seconds: float | None) -> str | None:
 
 
 def _record_of(replies: Sequence[InspectReply], is_latest: bool) -> Record:
-    """Return all that some replicas hold of a key, including what they keep for other owners."""
+    """Merge the records in these replies, including hinted ones."""
     records = [record for reply in replies for record in (reply.owned, reply.held)]
     return reduce(partial(Record.merge_own, may_be_latest=is_latest), records)
 
@@ -224,9 +224,9 @@ def _host_replica_json(
     names: Mapping[str, str],
     is_latest: bool,
 ) -> ReplicaJson:
-    """Return what a node holds of a key, or why it is not known.
+    """Return a host's replica of a key, or the error from querying it.
 
-    `replies` has those of all members that were asked. `names` has the name to show for each actor.
+    `replies` covers all queried members. `names` maps actors to display names.
     """
     asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
     liveness = host_status(processes).liveness if processes else "dead"

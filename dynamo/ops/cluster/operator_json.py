@@ -1,4 +1,4 @@
-"""The answers of `dynamo.ops.cluster.operator_api`."""
+"""The response types of `dynamo.ops.cluster.operator_api`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dynamo.rest.parameters import Moment
 
 
 class HealthJson(msgspec.Struct):
-    """The state of a node. A client without a credential is told no name and no detail."""
+    """A node's health. `node` and `detail` are omitted for unauthenticated clients."""
 
     status: Literal["up", "ready", "not ready"]
     problem: str | UnsetType = UNSET
@@ -36,10 +36,10 @@ class MemberEventJson(msgspec.Struct):
 
 
 class GossipJson(msgspec.Struct):
-    """The gossip protocol in one process. It explains why a member counts as dead."""
+    """One process's gossip statistics, for diagnosing failure detection."""
 
     health_score: int
-    """0 if all is well. It rises while this process misses answers."""
+    """The local health score: 0 if healthy, higher while this process misses acknowledgements."""
 
     suspected: list[str]
     packets: dict[str, int]
@@ -55,7 +55,7 @@ class BackupAgeJson(msgspec.Struct):
     time: Moment
     age_s: float
     pruning_blocked: bool
-    """True if that run left expired snapshots for an operator to prune."""
+    """True if the backup left expired snapshots for an operator to prune."""
 
 
 class ClusterJson(msgspec.Struct):
@@ -69,22 +69,22 @@ class ClusterJson(msgspec.Struct):
     change: RingChangeJson | None
     gossip: GossipJson
     oldest_protocol: int
-    """Nodes that only speak older versions of the protocol are refused."""
+    """The oldest protocol version that the cluster accepts from a node."""
 
     access: Literal["open", "keys"]
     warnings: Sequence[str]
-    """Sentences about what strangers could do with this node."""
+    """Security warnings about this node's configuration."""
 
     last_backup: BackupAgeJson | None = None
 
 
 class ComparedPartitionJson(msgspec.Struct):
-    """A partition in anti-entropy."""
+    """The anti-entropy status of a partition."""
 
     id: int
     owners: list[str]
     last_equal: Moment | None
-    """When it was last equal on all its owners."""
+    """When the partition was last in sync on all its owners."""
 
     differing: int
     """Files that are known to differ."""
@@ -97,7 +97,7 @@ class RepairJson(msgspec.Struct):
 
 
 class HeldVersionJson(msgspec.Struct):
-    """A version of a file on one node."""
+    """A sibling of a file on one node."""
 
     id: str
     clock: dict[str, int]
@@ -107,32 +107,32 @@ class HeldVersionJson(msgspec.Struct):
 
 
 class ReplicaJson(msgspec.Struct, kw_only=True):
-    """The versions of a file that one node holds."""
+    """The siblings of a file that one node holds."""
 
     name: str
     liveness: Liveness
     processes: list[str] | UnsetType = UNSET
     error: str | UnsetType = UNSET
-    """Why the node gave no answer. The other fields are empty then."""
+    """Why the node did not respond. If set, the following fields are empty."""
 
     versions: list[HeldVersionJson] = []
     context: dict[str, int] = {}
     hint_for: list[str] = []
-    """The owners for which it keeps the file."""
+    """The owners for which the node holds the file as a hint."""
 
     last_exchange: Moment | None = None
-    """When it last compared this partition with another owner."""
+    """The node's last anti-entropy exchange for this partition."""
 
 
 class PlacementJson(msgspec.Struct):
-    """The nodes that should have a file, and what they have."""
+    """A file's preference list and the state of its replicas."""
 
     partition: int
     preference: list[str]
     """The owners."""
 
     stand_ins: list[str]
-    """Nodes in the place of owners that are down."""
+    """The fallback nodes for owners that are down."""
 
     replicas: list[ReplicaJson]
     damaged: list[str] = []
@@ -143,14 +143,14 @@ class PlacementJson(msgspec.Struct):
 
 
 class DisksJson(msgspec.Struct):
-    """The bytes of all disks together."""
+    """The total size and free space of all disks, in bytes."""
 
     size: int
     free: int
 
 
 class GrowthJson(msgspec.Struct):
-    """The files have grown by so many bytes in so many days."""
+    """The growth of the total file size: `bytes` over `days`."""
 
     bytes: int
     days: float
@@ -165,28 +165,28 @@ class BucketSizeJson(msgspec.Struct):
 
 
 class RoomSampleJson(msgspec.Struct):
-    """The bytes of all files at one time."""
+    """The total file size at one point in time."""
 
     at: Moment
     used: int
 
 
 class RoomJson(msgspec.Struct):
-    """The room of the cluster, in bytes. What nobody knows is null."""
+    """The cluster's capacity in bytes. Unknown values are null."""
 
     used: int | None
-    """The size of all files, each counted once."""
+    """The logical size of all files, excluding replication."""
 
     fits: int | None
-    """New files that fit, with all their copies, until the first disk is full."""
+    """The logical size of replicated files that can be added before the first disk is full."""
 
     fits_coded: dict[str, int]
-    """For each erasure code in use, the large files that fit instead, once they are coded."""
+    """Like `fits`, for large files under each erasure coding scheme in use."""
 
     copies: int
     disks: DisksJson | None
     not_counted: list[str]
-    """Nodes that do not tell of their disks."""
+    """Nodes whose disk capacity is unknown."""
 
     growth: GrowthJson | None
     full_in_seconds: float | None

@@ -1,7 +1,7 @@
-"""The API for changes of the ring: plan one, decommission this node, remove a dead node.
+"""The API for ring changes: planning, decommissioning this node, and removing a dead node.
 
-A plan needs a whole ring to be computed, which takes many seconds for a thousand nodes. This
-happens outside the reactor's thread, for one plan at a time.
+A plan computes a whole ring, which takes many seconds for a thousand nodes. Plans therefore run in
+a thread, one at a time.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ from dynamo.rest.parameters import read_count, read_query
 from dynamo.runtime.worker_threads import Run
 
 ASSUMED_RATES = Rates(2000, 32 * 1024 * 1024)
-"""Keys and bytes a second that a plan expects of a member while no data is moving."""
+"""The assumed keys and bytes per second per member, when no transfer can be measured."""
 
 CHANGES: tuple[Kind, ...] = ("join", "leave", "remove", "weight", "zone")
 MOVES_LISTED = 1000
-"""Moves that a plan lists unless the client sets `limit`."""
+"""The default `limit` on the moves listed in a plan."""
 MOVES_LISTED_MAX = 2**20 * 16
 NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 """A joining node that no member knows yet, with the default zone and weight."""
@@ -74,19 +74,19 @@ _REFUSED = Refused(
 
 class _Leave(msgspec.Struct, forbid_unknown_fields=True):
     cancel: bool = False
-    """True to stay after all."""
+    """Cancel the decommissioning."""
 
     force: bool = False
-    """True to go on although fewer nodes than copies would be left."""
+    """Proceed even if fewer nodes than replicas would remain."""
 
 
 class _Remove(msgspec.Struct, forbid_unknown_fields=True):
     name: str
     force: bool = False
-    """True to go on although fewer nodes than copies would be left."""
+    """Proceed even if fewer nodes than replicas would remain."""
 
     accept_loss: bool = False
-    """True to go on although the node may have the last copy of files."""
+    """Proceed even if the node may hold the last replica of some files."""
 
 
 class _StartedChange(msgspec.Struct):
@@ -100,20 +100,20 @@ class _StartedChange(msgspec.Struct):
 
 
 class RingChangeJson(msgspec.Struct):
-    """A change of the ring that is in progress."""
+    """A ring change in progress."""
 
     layout: int
     stage: Stage
     joining: list[str]
     leaving: list[str]
     regrouping: list[str]
-    """Nodes without disks that get another number of processes."""
+    """Nodes without a disk list whose number of processes is changing."""
 
     waits_for: list[str]
-    """Sentences that say what holds the change up."""
+    """The reasons why the change is blocked."""
 
     missing: list[str]
-    """Nodes that are down, and without which the change cannot go on."""
+    """Down nodes that block the change."""
 
     transfers: list[Moving]
     partitions_left: int
@@ -138,42 +138,42 @@ class _RingVersions(msgspec.Struct):
 
 
 class _Plan(msgspec.Struct):
-    """The estimated cost of a change of the ring."""
+    """The estimated cost of a ring change."""
 
     moves: list[_Move]
     more: int
-    """Moves that are not listed."""
+    """The number of moves omitted from `moves`."""
 
     bytes: int
     lowest_copies: int
-    """The fewest copies that any partition has before, during or after the change."""
+    """The lowest replica count of any partition before, during or after the change."""
 
     seconds: float
     moved_share: float
-    """The part of all copies that moves."""
+    """The fraction of all replicas that moves."""
 
     ideal_share: float
-    """The least that any placement would move."""
+    """The theoretical minimum of `moved_share`."""
 
     moved_to_ideal: float | None
     ring_version: _RingVersions
     why_not: str | None
-    """Why the change would be refused now."""
+    """Why the change would currently be rejected."""
 
     fragment_bytes: int
-    """The part of `bytes` that is fragments of coded files. `moves` does not list them."""
+    """The part of `bytes` that consists of erasure coding fragments, which `moves` omits."""
 
     fragments_fit: bool
-    """False if a disk lacks the room for its new fragments."""
+    """False if a disk lacks free space for its new fragments."""
 
     notes: list[str]
-    """Sentences on what the change does to coded files. `lowest_copies` says nothing of these."""
+    """The effects on erasure-coded files, which `lowest_copies` does not cover."""
 
     warnings: list[str]
-    """Further sentences on coded files, which name a risk or a hindrance."""
+    """Risks and obstacles concerning erasure-coded files."""
 
     loss: str | None = None
-    """The files that a removal may lose. It then needs `accept_loss`."""
+    """Describes the files that a removal may lose. If set, the removal needs `accept_loss`."""
 
 
 @attrs.define(eq=False)
@@ -185,16 +185,16 @@ class RingApi:
     redundancy: Redundancy
 
     underway: Callable[[], RingChangeStatus]
-    """Returns this node's progress with a change of the ring."""
+    """Returns the progress of the current ring change."""
 
     in_thread: Run
     """Runs a long computation outside the reactor's thread."""
 
     copies: int
-    """Copies of each file that the ring should have (Dynamo's N)."""
+    """The default replication factor (N)."""
 
     copy_counts: Callable[[], frozenset[int]] = frozenset
-    """Returns the different numbers of copies that buckets have."""
+    """Returns the distinct replication factors of all buckets."""
 
     codes: CodeForecasts = attrs.field(factory=CodeForecasts)
 
@@ -218,7 +218,7 @@ class RingApi:
         coded = await self.codes.forecast()
         layout, members = layout_of(self.view), {m.name: m for m in self.view.members()}
         words = {name: str(member.liveness) for name, member in members.items()}
-        # A node that runs already has told how many processes it has.
+        # A node that is already running has announced its processes.
         count = len(by_host(members).get(change.name, ()))
         change = msgspec.structs.replace(change, processes=max(count, 1))
         wanted = members_after(change, layout, _joiner(change.name, members))
@@ -292,23 +292,21 @@ class RingApi:
         )
 
     async def _describe_loss(self, host: str) -> str:
-        """Return what the removal of a host may lose. "" also if it cannot be removed anyway."""
+        """Describe the data that removing `host` may lose. Return "" if it is not removable."""
         view, members = self.view, self.view.ring.members_of(host)
         if not members or host in view.layout.removed or any(map(view.is_healthy, members)):
             return ""
         return (await self.redundancy.survey()).describe_loss(members)
 
     def _ring_control(self, request: Request) -> RingChanges:
-        # If this process was stopped for hours, the request may be as old. Its client may have
-        # given up, and would not expect the change any more.
+        # After a long process pause, the client may have timed out and no longer expect the change.
         require_client(request.has_client_left)
         return self.changing
 
     async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
-        """Wait until a change has begun, and return the new layout.
+        """Wait until a ring change has started, and return the new layout.
 
-        If another change is still in progress, raise `Refused`. Its text then says what that change
-        waits for and when it is expected to end.
+        If another change is in progress, raise `Refused` with its status and estimated end.
         """
         try:
             return await change
@@ -326,9 +324,9 @@ class RingApi:
         return json_answer(content, 202)
 
     async def _compute_plan(self, work: Callable[[], _Plan]) -> _Plan:
-        """Compute a plan outside the reactor's thread. Raise `Overloaded` if one is being computed.
+        """Compute a plan in a thread. Raise `Overloaded` if another is being computed.
 
-        The computation cannot be stopped. It counts until it ends, also if its client has left.
+        The computation cannot be cancelled, so it holds the slot even if its client disconnects.
         """
         if self._planning:
             raise Overloaded("queue for ring plans")
@@ -345,7 +343,7 @@ class RingApi:
 def change_json(
     view: ClusterView, changing: RingChanges, underway: RingChangeStatus
 ) -> RingChangeJson | None:
-    """Return the JSON that describes the change of the ring in progress, or None."""
+    """Return the JSON for the ring change in progress, or None."""
     layout = layout_of(view)
     if layout.stage == "steady":
         return None
@@ -375,7 +373,7 @@ def change_json(
 
 
 def _until(change: RingChangeJson | None) -> str:
-    """Return sentences on what a change of the ring waits for, and when it should end."""
+    """Describe what a ring change is waiting for, and its estimated end."""
     if change is None:
         return ""
     left = change.seconds_left
@@ -384,15 +382,14 @@ def _until(change: RingChangeJson | None) -> str:
 
 
 def layout_of(view: ClusterView) -> Layout:
-    """Return the layout that a node uses, or one of its ring if none is decided yet."""
+    """Return the current layout, or one derived from the ring if none has been agreed yet."""
     return view.layout if view.layout.version else Layout(members=view.ring.members)
 
 
 def read_change(given: Mapping[str, str]) -> RingChange:
-    """Return the change that the query parameters `given` describe.
+    """Parse query parameters into exactly one ring change, or raise `BadRequest`.
 
-    `zone` and `weight` are changes of their own, except beside `join`, where they describe the node
-    that joins. Raise `BadRequest` unless there is exactly one change.
+    With `join`, `zone` and `weight` describe the joining node instead of being separate changes.
     """
     joining = "join" in given
     asked = [k for k in CHANGES if k in given and not (joining and k in ("weight", "zone"))]
@@ -428,10 +425,9 @@ def _joiner(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
 
 
 def _held(members: Iterable[MemberStatus], coded: Forecast) -> dict[str, Held]:
-    """Return how much data members hold in full copies, as they report it.
+    """Return the replicated data that each member reports, excluding erasure-coded files.
 
-    Members that are down are left out, because their numbers are old. So are members that still
-    recover a lost disk, because they hold less than their share.
+    Down members (stale numbers) and recovering members (incomplete data) are omitted.
     """
     return {
         m.name: Held(m.objects, max(m.bytes - coded.coded_bytes(m.name), 0))

@@ -1,8 +1,7 @@
-"""The overview of the ring, for pictures and programs.
+"""`GET /v1/ring`: an overview of partition ownership, used for the console's diagram.
 
-A large ring has too many partitions to list. Then each row of the answer stands for several of
-them, and shows the one with the most owners down. So the answer also depends on which members are
-up. It has an ETag, which changes with the answer.
+In a large ring, each row represents several partitions and shows the one with the most owners down.
+The response and its ETag therefore also depend on member liveness.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class _RingOverview(msgspec.Struct):
     """For each partition, the positions of its owners in `members`."""
 
     next_owners: list[list[int]] | None
-    """The same after the change of the ring in progress, None if there is none."""
+    """The value of `owners` after the current ring change, or null without a change."""
 
 
 class RingOverviewApi:
@@ -50,7 +49,7 @@ class RingOverviewApi:
         self._view = view
         self._page = SharedPage(clock, self._draw)
         self._drawn = ("", b"")
-        """The last answer: its ETag and its body."""
+        """The ETag and body of the cached response."""
 
     @app.route("/v1/ring", methods=["GET"])
     @describe(
@@ -70,11 +69,7 @@ class RingOverviewApi:
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 
     def _state(self) -> tuple[Ring, Ring | None, frozenset[str]]:
-        """Return the ring, the coming ring, and the members that are down.
-
-        A small ring is shown completely. So it does not matter which members are down, and the last
-        set is empty.
-        """
+        """Return the ring, the next ring, and the down members (none if all rows are shown)."""
         view = self._view
         ring = view.ring
         coming = view.second_ring if view.layout.stage == "coming" else None
@@ -90,7 +85,7 @@ class RingOverviewApi:
         return f'"{blake2b(state, digest_size=8).hexdigest()}"'
 
     def _draw(self) -> Iterable[bytes]:
-        """Make the answer in small steps, and store it in `_drawn`."""
+        """Build the response incrementally, and cache it in `_drawn`."""
         ring, coming, away = self._state()
         partitions = []
         for partition in partitions_to_show(ring, coming, away):
@@ -117,11 +112,10 @@ def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> lis
 def partitions_to_show(
     ring: Ring, coming: Ring | None, away: frozenset[str], rows_max: int = ROWS_MAX
 ) -> Iterator[int]:
-    """Yield one partition for each row of an overview, in order. `rows_max` is a power of two.
+    """Yield one representative partition per row, in order. `rows_max` is a power of two.
 
-    If there are more partitions than rows, each row stands for equally many neighbours. It shows
-    the one with the most owners `away`. Among equals it shows the one that the change to the
-    `coming` ring gives the most new owners.
+    Each row covers an equal range, and shows the partition with the most owners in `away`. Ties go
+    to the partition with the most new owners in the `coming` ring.
     """
     size = max(1, ring.partitions // rows_max)
     if size == 1 or (not away and coming is None):

@@ -1,4 +1,4 @@
-"""One question to several members. If all are asked, the answer also says who is missing in it."""
+"""Sends a request to all live members, and reports which members did not reply and why."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from dynamo.kernel.wire.message import PeerRequest, Reply
 
 
 class SilentNode(msgspec.Struct, frozen=True):
-    """A node, or one of its processes, whose part of the answer is missing."""
+    """A node or process whose results are missing from the response."""
 
     node: str
     why: str
 
 
 def count_members(view: ClusterView) -> int:
-    """Return about how many members will reply, so that a question can limit each reply."""
+    """Estimate how many members will reply, so that callers can limit each reply's size."""
     return max(len(view.ring.members), 1)
 
 
@@ -29,7 +29,7 @@ async def ask_all_members(
     question: PeerRequest[Reply],
     seconds: float,
 ) -> tuple[dict[str, Reply], list[SilentNode]]:
-    """Return the replies of all members by name, and those that gave none in so many `seconds`."""
+    """Return the replies by member name, and the members that failed or timed out."""
     livenesses = {member.name: member.liveness for member in view.members()}
     asked = [name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")]
     replies, errors = await ask_members(view, clock, asked, question, seconds)

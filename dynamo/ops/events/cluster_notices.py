@@ -1,6 +1,6 @@
-"""The notices of this node and of all others, as events for clients.
+"""Merges the notices of all nodes into this node's event log.
 
-They are kept in memory. After a restart a node has those that the others still report.
+The log is in memory. After a restart it contains only what other nodes still report.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from dynamo.text.timestamps import timestamp
 
 
 class ClusterNotices:
-    """Adds the notices of all nodes to `events`, and tells the changes of the ring."""
+    """Adds the notices of all nodes, and of ring changes, to `events`."""
 
     def __init__(self, view: Membership, clock: IReactorTime) -> None:
         self.events = EventLog()
         self._view, self._clock = view, clock
         self._heard: dict[str, tuple[str, int]] = {}
-        """By member, the run of its process and the number of its last report that was heard."""
+        """The boot id and sequence number of the last report received from each member."""
         self._repeats = Repeats()
         self._ring_notices = RingNotices(view.identity.journal.tell, view.layout)
         view.identity.journal.watchers.append(partial(self._add, view.name))
         view.watch_ring(self._follow_ring)
 
     async def hear_all(self) -> None:
-        """Ask all members what happened on them."""
+        """Fetch the latest notices from all members."""
         await self._view.refresh()
         self.hear(self._view.peers.infos())
 

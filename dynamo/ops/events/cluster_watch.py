@@ -1,10 +1,8 @@
-"""Finds out what has changed in the cluster, for clients that watch it.
+"""Detects changes in the cluster state for event streams.
 
-Each look compares the members, the ring, the traffic and the problems with what was found before,
-and puts the differences into a log of events. It costs little if few members have changed.
-
-Members report their numbers, such as the size of their data, only if asked. So each look also asks
-those of one host.
+Each poll compares the members, ring, traffic and problems with the previous poll, and logs the
+differences. This is cheap if few members changed. Members report statistics only on request, so
+each poll also queries one host.
 """
 
 from __future__ import annotations
@@ -25,17 +23,17 @@ from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.problems.api import KnownProblems, problems_json
 
 ROUND_S = 2.0
-"""Shortest time in which all members are asked once, in seconds."""
+"""The minimum duration of one round of queries to all members."""
 
 JITTER_S = 0.005
-"""A round trip that changes by less is no news."""
+"""Smaller changes in round-trip time are not published."""
 
 encode = msgspec.json.encode
 
 
 @attrs.define(eq=False)
 class ClusterWatch:
-    """The state of the cluster as clients were last told. `look` updates it."""
+    """The cluster state as last published to event streams."""
 
     log: EventLog
     view: Membership
@@ -54,15 +52,15 @@ class ClusterWatch:
     """The revision of `view.peers` up to which the members were compared."""
 
     _layout: tuple[Any, ...] = ()
-    """The `order` of the layout that was in use when the members were compared."""
+    """The layout's `order` at the last comparison."""
 
     _to_ask: list[tuple[str, ...]] = attrs.field(factory=list)
-    """The processes of each host that is still to be asked in this round."""
+    """The processes of each host still to be queried in this round."""
 
     _next_round: float = 0.0
 
     def look(self) -> None:
-        """Put all changes since the last look into the log."""
+        """Log all changes since the last poll."""
         self._look_at_ring()
         if self._look_at_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
@@ -78,7 +76,7 @@ class ClusterWatch:
             self.log.set_state("ring", "", encode(content))
 
     def _look_at_members(self) -> bool:
-        """Look at the members with news. Return True if anything has changed."""
+        """Publish the members whose status changed. Return True if there were any."""
         view, revision = self.view, self.view.peers.revision
         news = {member.name: member for member in view.members_after(self._revision)}
         is_ring_new, changed = self._revision < 0, set()
@@ -114,7 +112,7 @@ class ClusterWatch:
         return set(map(host_of, gone))
 
     def _ask_next(self) -> None:
-        """Ask one host for its numbers. The next look tells what it has answered."""
+        """Request one host's statistics. The next poll publishes the response."""
         now, peers = self.clock.seconds(), self.view.peers
         if not self._to_ask and now >= self._next_round:
             self._next_round = now + ROUND_S

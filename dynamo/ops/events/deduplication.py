@@ -1,4 +1,4 @@
-"""Recognizes that several processes of a host tell of one thing."""
+"""Deduplicates notices that several processes of one host report."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ class Repeats:
 
     def __init__(self) -> None:
         self._told = BoundedMap[tuple[str, str], tuple[float, set[str]]](KEPT)
-        """By host and gist, the time of the first report, and the processes that made one."""
+        """Maps (host, normalized text) to the time of the first report and its reporters."""
 
     def is_repeat(self, reporter: str, report: NoticeReport) -> bool:
-        """Note a report of a member. Return True if people know of it already."""
+        """Record a report, and return True if it is a duplicate."""
         key = host_of(reporter), without_measures(report.text)
         at, reporters = self._told.get(key, (report.at, {reporter}))
-        # A bucket may be made again through another process, and that is news.
+        # A bucket may be recreated through another process, which is a distinct event.
         is_news = reporter in reporters or report.kind.startswith("bucket_")
         if is_news or abs(report.at - at) > TOGETHER_S:
             self._told[key] = report.at, {reporter}

@@ -1,11 +1,8 @@
-"""Streams of events to clients, in the format of server-sent events (HTML Standard §9.2).
+"""Server-sent event streams (HTML Standard §9.2).
 
-All streams share one timer and one log of events (`dynamo.ops.events.event_log`). At each beat the
-node looks once at its state, and then every stream gets the events that its client has not seen. A
-client that does not read is left out. Later it gets what it missed, as far as the log goes back. So
-a slow client costs no memory beyond what was last sent to it.
-
-Without streams there is no timer.
+All streams share one `EventLog` and one timer, which runs only while a stream is open. Each tick
+polls the state once and sends every client the events it has not seen. A client that is not reading
+is skipped and catches up from the log later, so nothing is buffered for it.
 """
 
 from __future__ import annotations
@@ -25,23 +22,20 @@ from dynamo.ops.events.event_log import Event, EventLog
 
 STREAMS_MAX = 32
 BEAT_S = 0.5
-"""Shortest time between two beats, in seconds."""
+"""The minimum interval between ticks."""
 
 REST = 100
-"""After each beat there is a pause of this many times the time that it took. So all beats together
-use at most a hundredth of the processor, also in a large cluster."""
+"""The pause after a tick, as a multiple of its duration. This caps polling at 1% of a CPU."""
 
 REST_MAX_S = 5.0
 LOOKS = 3
-"""The shortest of the last so many looks says what a look costs. The others may have taken longer
-because another process had the processor."""
+"""The cost of a poll is the minimum of this many samples, which excludes preemption."""
 
 HEARTBEAT_S = 15.0
-"""If there was no event for this many seconds, an empty comment is sent. Without it a connection
-whose client has vanished would never end, and proxies would close one that is only quiet."""
+"""The idle time before a heartbeat, which detects dead clients and prevents proxy timeouts."""
 
 UNHEARD_S = 30.0
-"""Seconds until a client that acknowledges no bytes counts as gone."""
+"""A client that acknowledges no data for this long is disconnected."""
 
 RETRY_MS = 2000
 """Milliseconds after which a browser connects again when the stream has ended."""
@@ -54,7 +48,7 @@ HEADERS = [
 
 
 class TooManyStreams(Unavailable):
-    """A request for one more stream than a node serves."""
+    """The node already serves the maximum number of event streams."""
 
     code = "too_many_streams"
 
@@ -79,10 +73,10 @@ class _Stream:
 
 
 class EventStreams:
-    """The streams of one node.
+    """The event streams of one node.
 
-    `look()` brings the states in `log` up to date. `boot` identifies this run of the process, as
-    numbers of events begin anew with each. `greeting` is the content of the first event.
+    `look()` updates the states in `log`. `boot` identifies this process run, because sequence
+    numbers restart with each run. `greeting` is the payload of the `hello` event.
     """
 
     def __init__(
@@ -125,7 +119,7 @@ class EventStreams:
             self._streams.remove(stream)
 
     def stop(self) -> None:
-        """End all streams, and begin no more."""
+        """Close all streams and reject new ones."""
         self._stopped = True
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
@@ -134,10 +128,7 @@ class EventStreams:
 
     @property
     def count(self) -> int:
-        """Number of open streams."""
         return len(self._streams)
-
-    # The beat.
 
     def _arm(self) -> None:
         if self._timer is None and self._streams and not self._stopped:
@@ -162,7 +153,7 @@ class EventStreams:
         self._rests_until = max(began + BEAT_S, now + min(REST * min(self._took), REST_MAX_S))
 
     def _send(self) -> None:
-        """Send to each client what it has not seen, if it has read what was sent before."""
+        """Send pending events to each client whose send buffer has drained."""
         now, last = self._clock.seconds(), self._log.last
         missed: dict[int, bytes] = {}
         for stream in list(self._streams):
@@ -176,8 +167,6 @@ class EventStreams:
             elif now - stream.sent_at >= HEARTBEAT_S and stream.request.offer(b":\n\n"):
                 stream.sent_at = now
 
-    # The format.
-
     def _number(self, known: str) -> int:
         """Return the number in the id of an event, or -1 if it is not from this process."""
         boot, _, number = known.rpartition(".")
@@ -185,8 +174,7 @@ class EventStreams:
         return int(number) if mine and len(number) < 20 else -1
 
     def _missed(self, seen: int) -> bytes:
-        """Return the events after number `seen`. If some are forgotten, return a `reset` and all
-        present states."""
+        """Return the events after `seen` or, if some were evicted, a `reset` and all states."""
         events = self._log.after(seen)
         if events is None:
             return b"event: reset\ndata: {}\n\n" + self._states()
@@ -196,10 +184,10 @@ class EventStreams:
         return self._format(self._log.states())
 
     def _format(self, events: list[Event]) -> bytes:
-        """Return events as they are sent.
+        """Encode events for the wire.
 
-        Notices come last, and each has its id. So a client whose connection breaks in between
-        gets no notice twice, and only the states that it missed.
+        Notices come last, each with an id, so a client that reconnects mid-batch gets no duplicate
+        notice and misses no state.
         """
         blocks = list(_blocks(events))
         if blocks:
@@ -212,7 +200,7 @@ class EventStreams:
 
 
 def _has_ended(request: Request) -> bool:
-    """Return True if the client has gone, or if its admin token was replaced."""
+    """Return True if the client disconnected or its admin token was rotated."""
     try:
         request.access.confirm()
     except AccessDenied:

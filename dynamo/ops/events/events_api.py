@@ -1,4 +1,4 @@
-"""The events of the cluster, as they happen."""
+"""The API for streaming and listing cluster events."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ PARAMETERS: Named = {
 
 
 class NoticeJson(msgspec.Struct):
-    """A thing that happened to a node or to its data."""
+    """An event concerning a node or its data."""
 
     at: Moment
     node: str
     kind: str
-    """A stable word for programs, such as `died`."""
+    """A stable, machine-readable event type, such as `died`."""
 
     text: str
 
@@ -55,7 +55,7 @@ class EventsApi:
     log: EventLog
     streams: EventStreams
     refresh: Callable[[], Awaitable[None]]
-    """Asks the other members what happened on them."""
+    """Fetches the latest notices from the other members."""
 
     processes: HostProcesses
 
@@ -83,7 +83,7 @@ class EventsApi:
         given = read_query(request, PARAMETERS)
         if "past" in given:
             count = str(read_count("past", given["past"], KEPT))
-            # A process that was started again has forgotten much.
+            # The longest-running process has the most complete history.
             body = await self.processes.ask_eldest("past", count)
             return Answer(200, [(b"Content-Type", JSON)], body)
         if request.method == b"HEAD":

@@ -1,4 +1,4 @@
-"""The notices that a change of the ring begins or ends."""
+"""Notices for the start and end of ring changes."""
 
 from __future__ import annotations
 
@@ -17,42 +17,39 @@ Rings = tuple[Ring, Ring | None]
 """The ring that reads use, and the second one that writes must reach while the ring changes."""
 
 SIZE_MIN = 1_000_000
-"""Fewer bytes than this are not worth a word."""
+"""Transfers smaller than this are not mentioned in a notice."""
 
 
 class RingNotices:
-    """Calls `tell` when a change of the ring begins and ends.
-
-    `layout` is the one that the node had when it started.
-    """
+    """Calls `tell` when a ring change starts or ends. `layout` is the layout at startup."""
 
     def __init__(self, tell: Tell, layout: Layout) -> None:
         self._tell = tell
         self.layout = layout
-        """The layout that was followed last."""
+        """The last layout passed to `follow`."""
 
         self._settled = layout.members
         """The members of the last ring that was complete."""
 
         self._began: float | None = None
-        """Time when the present change began, None if there is none."""
+        """The start time of the current change, or None."""
 
         self._moved = 0
-        """Copies of partitions that get another owner by the present change."""
+        """The number of partition replicas that the current change moves."""
 
         self._size = 0.0
-        """Their size in bytes, 0 if it was not known when the change began."""
+        """The bytes to move, or 0 if unknown when the change started."""
 
         self._dead: frozenset[str] = frozenset()
-        """The nodes that were away when the present change began."""
+        """The nodes that were down when the current change started."""
 
     def follow(
         self, layout: Layout, now: float, rings: Rings, copy_bytes: float, dead: Iterable[str]
     ) -> None:
-        """Tell what a new layout means. Do nothing if the layout is the same as before.
+        """Emit the notices for a new layout, if it differs from the last one.
 
-        `rings` are those of the layout. `copy_bytes` is the average size of a copy of a partition.
-        `dead` has the nodes that are away.
+        `rings` are the layout's rings, `copy_bytes` is the average size of a partition replica, and
+        `dead` lists the nodes that are down.
         """
         old, self.layout = self.layout, layout
         if layout == old:
@@ -95,21 +92,21 @@ class RingNotices:
 
 @attrs.frozen(kw_only=True)
 class MembersChange:
-    """The names of the nodes that a change of the ring is about."""
+    """The nodes affected by a ring change."""
 
     joined: tuple[str, ...] = ()
     left: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
-    """Nodes that were away, and did not hand over their data themselves."""
+    """Nodes that were removed while down, without handing off their data."""
 
     resized: tuple[str, ...] = ()
-    """Nodes with another weight or zone."""
+    """Nodes whose weight or zone changed."""
 
     regrouped: tuple[str, ...] = ()
-    """Nodes of which only the number of processes changes."""
+    """Nodes for which only the process count changed."""
 
     with_disks: tuple[str, ...] = ()
-    """Nodes with disks that change."""
+    """Nodes whose disks changed."""
 
 
 _CHANGES = (
@@ -146,23 +143,23 @@ _CHANGES = (
         ),
     ),
 )
-"""For each field of `MembersChange`, the kind and the words during and after the change."""
+"""For each `MembersChange` field: (kind, singular, plural) during and after the change."""
 
 
 def cluster_founded(names: Sequence[str]) -> Notice:
-    """Tell that nodes without a cluster have founded one."""
+    """Return the notice that these nodes bootstrapped a new cluster."""
     return Notice("founded", names[0], f"The cluster was bootstrapped with {spoken_names(names)}.")
 
 
 def ring_changing(change: MembersChange, size: float) -> Notice:
-    """Tell that a change of the ring begins, which moves about `size` bytes."""
+    """Return the notice for the start of a ring change that moves about `size` bytes."""
     kind, node, text = _members_changed(change, 0)
     move = f" About {spoken_size(size)} will move." if size >= SIZE_MIN else ""
     return Notice(kind, node, text + move)
 
 
 def ring_changed(change: MembersChange, size: float, seconds: float | None) -> Notice:
-    """Tell that a change of the ring is complete. `seconds` is None if its begin is not known."""
+    """Return the notice for a completed ring change. `seconds` is its duration, if known."""
     kind, node, text = _members_changed(change, 1)
     took = "" if seconds is None else f" in {spoken_time(seconds)}"
     if size >= SIZE_MIN:
@@ -171,7 +168,6 @@ def ring_changed(change: MembersChange, size: float, seconds: float | None) -> N
 
 
 def ring_change_cancelled(node: str) -> Notice:
-    """Tell that the ring stays as it was."""
     return Notice("cancelled", node, "The ring change was cancelled.")
 
 
@@ -192,7 +188,7 @@ def _by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
 
 
 def _moved_copies(old: Ring, new: Ring | None) -> int:
-    """Return how many copies of partitions have other owners in the new ring, at least."""
+    """Return a lower bound on the partition replicas that change owner."""
     if new is None:
         return 0
     before = {m.name: old.partitions_owned(m.name) for m in old.members}

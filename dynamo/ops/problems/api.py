@@ -20,7 +20,7 @@ PARAMETERS: Named = {"scope": about(str, "`node` skips the cluster-wide redundan
 
 class _Problem(msgspec.Struct):
     code: str
-    """A stable word for programs."""
+    """A stable, machine-readable problem code."""
 
     severity: Severity
     since: Moment
@@ -42,16 +42,16 @@ class ProblemsJson(msgspec.Struct):
 
 
 class KnownProblems(Protocol):
-    """The problems of this host. `dynamo.features.multicore.host_problems` has them."""
+    """This host's problems. `dynamo.features.multicore.host_problems` implements it."""
 
     async def refresh(self, *, is_local: bool = False) -> None:
-        """Ask the other processes for their problems and, unless `is_local`, make a survey."""
+        """Collect the other processes' problems and, unless `is_local`, survey redundancy."""
 
     def latest(self) -> list[Found]:
         """Return the problems without waiting, the worst first."""
 
     def partitions(self) -> Partitions:
-        """Return how many partitions have all copies within reach, fewer, or too few."""
+        """Return the number of partitions in each redundancy state."""
 
 
 @attrs.define(eq=False)
@@ -71,7 +71,6 @@ class ProblemsApi:
 
 
 def problems_json(known: KnownProblems) -> ProblemsJson:
-    """Return the answer of `/v1/problems`."""
     return ProblemsJson([_problem_json(*found) for found in known.latest()], known.partitions())
 
 

@@ -1,4 +1,4 @@
-"""Examines the disk, the peers and the tasks of a running node, for the rules about problems."""
+"""Collects the state of a node's disk, peers and tasks as input for the problem rules."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ from dynamo.ops.problems.rules.snapshot import (
 from dynamo.ops.speed.watch import SpeedWatch
 
 LOOK_S = 5.0
-"""Seconds from one check to the next."""
+"""The self-check interval."""
 
 WAITS_S = 60.0
-"""Seconds for which a ring change or the removal of tombstones must wait before it is reported."""
+"""How long a ring change or tombstone collection must be blocked before it is reported."""
 
 UNREACHED_S = 2.5
-"""Seconds for which a member must have complained about this node's port before it is reported."""
+"""How long a member must report this node's port as unreachable before that is a problem."""
 
 UDP_BLOCKED_S = 10.0
-"""Seconds for which a member must have answered over TCP alone before that is reported."""
+"""How long a member must be reachable over TCP only before that is a problem."""
 
 
 class Examiner:
-    """Takes snapshots of one node, and remembers from one to the next how long things have lasted.
+    """Takes snapshots of a node's state, and tracks how long each condition has lasted.
 
     `certificate` is the one that clients see. `asks_for_keys` is True if they need an access key.
     """
@@ -67,7 +67,7 @@ class Examiner:
         self._asks_for_keys = asks_for_keys
         self.speed = SpeedWatch(kernel)
         self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
-        """The node's certificates that end one day. A derived one for members never does."""
+        """The certificates that can expire. Derived member certificates never do."""
         if certificate is not None:
             self.certificates["clients"] = certificate
         if isinstance(kernel.cluster.tls, FileCertificate):
@@ -77,11 +77,11 @@ class Examiner:
         self._view, self._background = kernel.cluster.view, kernel.background
         self._defaults = kernel.coordinator.buckets.defaults
         self._away: dict[str, float] = {}
-        """Since when each member that is down has been down."""
+        """The time at which each down member went down."""
         self._waits: dict[str, float] = {}
         """Since when each kind of work has been waiting."""
         self._asked_disk: float | None = None
-        """Time when the disk check began that has not ended yet."""
+        """The start time of the disk check in progress, or None."""
 
     def snapshot(self) -> Snapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
@@ -125,7 +125,7 @@ class Examiner:
         )
 
     def check_disk(self) -> None:
-        """Begin a check of the disk, unless the last one has not ended yet."""
+        """Start a disk check, unless one is still running."""
         if self._asked_disk is None:
             self._asked_disk = self._clock.seconds()
             self._disk.check().addCallback(self._disk_answered)
@@ -134,7 +134,6 @@ class Examiner:
         self._asked_disk = None
 
     def disk_state(self) -> DiskState:
-        """Return the present state of the disk."""
         health, corruption_repair = self._disk.health, self._background.corruption_repair
         waited = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
         space, pace, node = health.space, self._room.pace, self._config.node
@@ -214,20 +213,20 @@ class Examiner:
             )
 
     def _is_tcp_blocked(self, known: PeerState) -> bool:
-        """Return True if a member is silent over TCP, and has sent gossip since."""
+        """Return True if a member's TCP port is unresponsive although its gossip arrives."""
         if known.member.liveness is not Liveness.ALIVE or known.failing_since is None:
             return False
         return self._view.gossip.heard.get(known.member.name, 0.0) > known.failing_since
 
     def _is_udp_blocked(self, known: PeerState, blocked: Container[str]) -> bool:
-        """Return True if a member has long answered over TCP only, and neither side is flooded."""
+        """Return True if a member stays reachable over TCP only, without a UDP flood."""
         name = known.member.name
         floods = self._view.gossip.is_flooded or (known.info is not None and known.info.flooded)
         why = name if name in blocked and not floods else ""
         return self._lasting(f"UDP to {name}", why, UDP_BLOCKED_S) != ""
 
     def _undelivered(self, name: str, known: PeerState, now: float) -> int:
-        """Return how many hints on this node a member should have received, because it is up."""
+        """Return the number of overdue hints for a member that is up."""
         handoff, what = self._background.hinted_handoff, f"hints for {name}"
         count = self._records.hints.counts.get(name, 0)
         if not count or not known.is_running:
@@ -246,7 +245,7 @@ class Examiner:
         return {release: tuple(names) for release, names in found.items()} if mixed else {}
 
     def _crowded(self) -> dict[str, int]:
-        """Return the names of files with many concurrent versions, and how many they have."""
+        """Return the sibling count of each file that has many siblings."""
         buckets = self._kernel.storage.buckets.live
         return {
             f"{buckets[bucket_id].name}/{key.decode()}": count
@@ -276,7 +275,7 @@ class Examiner:
         return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
 
     def _lasting(self, what: str, why: str, seconds: float = WAITS_S) -> str:
-        """Return the reason why `what` waits, or "" until it has waited for so many seconds."""
+        """Return `why` once the condition `what` has persisted for `seconds`, otherwise ""."""
         if not why:
             self._waits.pop(what, None)
             return ""

@@ -1,4 +1,4 @@
-"""The notices that a problem has begun or ended."""
+"""Notices for problems that appear or are resolved."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ OWN_PROBLEMS = frozenset(
         "member_certificate_ends",
     )
 )
-"""Problems of a node that it reports to the others, because they cannot find them."""
+"""Local problems that a node reports to its peers, because they cannot detect them."""
 
 TOLD_OTHERWISE = frozenset(
     ("node_away", "copies_missing", "joining", "leaving", "tombstones_wait", "freeing_waits")
 )
-"""Problems that only the log has. Another notice tells of the same, or they harm nobody."""
+"""Problems that are only logged, because they are harmless or covered by another notice."""
 
 
 def problem_began(problem: Problem, me: str) -> Notice:
-    """Tell that there is a new problem, which the node `me` has found."""
+    """Return the notice for a new problem detected by node `me`."""
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":
         level = "error" if problem.severity == "bad" else "warn"
@@ -44,7 +44,7 @@ def problem_began(problem: Problem, me: str) -> Notice:
 
 
 def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
-    """Tell that a problem is over, which the node `me` has seen for so many seconds."""
+    """Return the notice that a problem seen by node `me` was resolved after `seconds`."""
     code, text = problem.code, f"Resolved after {spoken_time(seconds)}: {problem.says}"
     own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
     node = me if own else problem.about

@@ -1,8 +1,7 @@
-"""The self-check of a node, which finds its problems.
+"""A node's periodic health check of its disk, clocks, peers and background tasks.
 
-Every few seconds it examines the disk, the clocks, the peers and the background tasks. It logs when
-a problem begins and when it is over. `GET /v1/problems`, `/readyz` and the metrics do not wait for
-the next check, but run one at once.
+It logs when a problem appears and when it is resolved. `GET /v1/problems`, `/readyz` and the
+metrics evaluate the rules on demand.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ log = make_logger()
 
 
 class ProblemSource(Protocol):
-    """The seam for the problems of a feature. `DeliveryService` has some."""
+    """The extension point through which a feature reports problems."""
 
     def problems(self) -> Iterable[Problem]:
         """Return the present problems, without waiting."""
@@ -49,8 +48,6 @@ class ProblemSource(Protocol):
 
 @attrs.define(eq=False)
 class SelfCheck:
-    """The self-check of one node."""
-
     kernel: Kernel
     examiner: Examiner
     room: RoomWatch
@@ -62,20 +59,19 @@ class SelfCheck:
     """Called after each regular check with what `why_not_ready` would return."""
 
     is_stopping: bool = attrs.field(default=False, init=False)
-    """True if the node was told to stop, and load balancers should send it no more clients."""
+    """True during shutdown, when load balancers should stop sending clients."""
 
     _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
 
     _told: dict[tuple[str, str], tuple[Problem, float]] = attrs.field(factory=dict)
-    """The problems that people were told of and that are not over, with the time when they
-    began."""
+    """The unresolved problems that have been announced, with their start times."""
 
     _timer: IDelayedCall | None = None
     _has_adopted_pauses: bool = False
 
     _was_whole: bool = False
-    """True once all processes of this host that the ring has were up together."""
+    """True once all of this host's ring members have been up at the same time."""
 
     view: Membership = attrs.field(init=False)
     clock: Any = attrs.field(init=False)
@@ -84,20 +80,17 @@ class SelfCheck:
         self.view, self.clock = self.kernel.cluster.view, self.kernel.env.reactor
 
     def start(self) -> None:
-        """Begin to check regularly."""
         self.examiner.speed.start()
         self._timer = self.clock.callLater(LOOK_S, self._look)
 
     def stop(self) -> None:
-        """Check no more."""
         self.room.stop()
         self.examiner.speed.stop()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
     def problems(self) -> list[tuple[Problem, float]]:
-        """Return the present problems, the worst first. Each comes with the time when it was first
-        seen, in seconds since the epoch."""
+        """Return the current problems, worst first, each with the Unix time it was first seen."""
         seen = self.examiner.snapshot()
         if self.redundancy.has_unavailable_data:
             seen = attrs.evolve(seen, has_unavailable_data=True)
@@ -113,10 +106,10 @@ class SelfCheck:
         return next((problem for problem, _ in self.problems() if problem.stops), None)
 
     def why_host_not_ready(self) -> Problem | None:
-        """Return the same for the whole host, whose start lasts until all its processes are up.
+        """Like `why_not_ready`, but also wait for all processes of the host at startup.
 
-        Operators wait for that before they stop the next node. A process that ends later is
-        started again, and is no reason to take the host out of a load balancer.
+        Rolling restarts rely on this. A process that exits later is restarted, and is no reason to
+        take the host out of a load balancer.
         """
         if self.is_stopping:
             says = (
@@ -143,7 +136,7 @@ class SelfCheck:
         return absent
 
     def readings(self) -> Iterable[Gauge]:
-        """Yield the metrics of the room, of problems, long turns, disk faults and certificates."""
+        """Yield the metrics for capacity, problems, stalls, disk faults and certificates."""
         health, certificates = self.kernel.storage.disk.health, self.examiner.certificates
         yield from self.room.readings()
         yield from self.redundancy.readings()
@@ -161,12 +154,12 @@ class SelfCheck:
     @timed
     def _look(self) -> None:
         self._timer = self.clock.callLater(LOOK_S, self._look)
-        self.kernel.cluster.identity.traffic()  # It needs regular readings.
+        self.kernel.cluster.identity.traffic()  # Request rates need periodic samples.
         self.room.look()
         self.redundancy.look()
         self.examiner.speed.look()
         self._adopt_pauses()
-        self._awaited_processes()  # It notes the end of the start, also if nobody asks.
+        self._awaited_processes()  # Detects the end of startup even without readiness probes.
         self.view.gossip.count_lost_datagrams()
         self.examiner.check_disk()
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
@@ -183,7 +176,7 @@ class SelfCheck:
         self.on_look(next((problem for problem in problems.values() if problem.stops), None))
 
     def _tell_changes(self, found: Mapping[tuple[str, str], Problem]) -> None:
-        """Tell people which problems have begun or ended since the last check."""
+        """Announce the problems that appeared or were resolved since the last check."""
         tell = self.kernel.env.journal.tell
         codes, me = {code for code, _ in found}, host_of(self.view.name)
         told = {
@@ -195,7 +188,7 @@ class SelfCheck:
                 tell(problem_began(problem, me))
         for key, (problem, since) in self._told.items():
             if key not in found and codes & WORSE_FORMS.get(problem.code, frozenset()):
-                told[key] = problem, since  # It is not over, but has become worse.
+                told[key] = problem, since  # Escalated, not resolved.
             elif key not in found:
                 tell(problem_ended(problem, me, self.clock.seconds() - since))
         self._told = told

@@ -33,12 +33,12 @@ class _Redundancy(msgspec.Struct):
     """The state of the worst partition."""
 
     spare: int
-    """The node failures that all data is verified to survive. Negative if some is in doubt."""
+    """How many node failures all data is verified to survive. Negative if some is in doubt."""
 
     partitions: dict[State, int]
     reasons: list[str]
     settled: bool
-    """True if it is healthy, apart from hints in transit and nodes of older releases."""
+    """True if the cluster is healthy, apart from hints in transit and nodes of older releases."""
 
     files_lost: bool
     """True if files are lost. Waiting does not repair them."""

@@ -1,4 +1,4 @@
-"""The problems that a survey of redundancy reveals, in words for operators."""
+"""Derives problems and their remedies from a redundancy survey."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def list_reasons(survey: Survey) -> list[str]:
 
 
 def is_settled(survey: Survey) -> bool:
-    """Return True if nothing but hints in transit and older releases keep it from being healthy."""
+    """Return True if the cluster is healthy, apart from hints in transit and older releases."""
     return survey.grade.state == "healthy" or not (
         survey.down or any((*_gaps(survey), *_missing_fragments(survey), *_doubts(survey)))
     )

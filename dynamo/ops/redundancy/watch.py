@@ -1,6 +1,6 @@
-"""The last survey of redundancy, for the problems, the log, the console and the metrics.
+"""Caches the last redundancy survey for problems, the log, the console and the metrics.
 
-A survey asks every member, so none is made while nobody looks and nothing seems wrong.
+A survey queries every member, so it runs only on request or while something seems wrong.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from dynamo.ops.problems.rules.snapshot import Partitions, Problem
 from dynamo.ops.redundancy.rules import find_problems
 
 INTERVAL_S, INTERVAL_PER_MEMBER_S = 2.0, 0.1
-"""The least time between two surveys that no request demands."""
+"""The minimum interval between background surveys."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class RedundancyWatch:
-    """The surveys of one process."""
+    """Runs and caches the redundancy surveys of one process."""
 
     redundancy: Redundancy
     clock: IReactorTime
@@ -43,7 +43,7 @@ class RedundancyWatch:
     _running: int = 0
 
     async def refresh(self) -> Survey:
-        """Make a survey now."""
+        """Run a survey now."""
         began = self.clock.seconds()
         self._running += 1
         try:
@@ -56,7 +56,6 @@ class RedundancyWatch:
         return survey
 
     async def refresh_if_old(self) -> None:
-        """Make a survey, unless the last one is recent."""
         if self._age() >= 1:
             await self.refresh()
 

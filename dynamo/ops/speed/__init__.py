@@ -1,7 +1,5 @@
-"""Finds out if a node is slow, and why. Nothing here runs for a request.
+"""Detects slow nodes and the cause, outside the request path.
 
-    rules   the verdicts on the delays of a process and on the syncs of its disk
-    watch   measures them, and the round trips to other members
-
-`dynamo.ops.problems.rules.speed_rules` makes problems of it.
+`watch` measures timer delays, sync latency and round trips, and `rules` classifies them.
+`dynamo.ops.problems.rules.speed_rules` turns the results into problems.
 """

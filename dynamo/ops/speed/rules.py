@@ -1,8 +1,7 @@
-"""Tells a process that stands still from one that is busy, and a slow disk from a usual one.
+"""Distinguishes a stalled process from a busy one, and a slow disk from a normal one.
 
-A timer is like a request that arrives at a random moment: if it runs late, so would the request. A
-busy process has late timers too, but it uses its processor meanwhile. So only the delay that its
-own work cannot explain counts as *lost*.
+A periodic timer (a *beat*) measures the delay that a request would see. A busy process also has
+late timers, but uses CPU meanwhile. Only delay that its CPU use cannot explain is *lost* time.
 """
 
 from __future__ import annotations
@@ -18,33 +17,33 @@ from dynamo.kernel.wire.speed import SpeedReport
 
 WINDOW_S = 30.0
 BEAT_S_MAX = 10.0
-"""No beat counts for longer. So one long pause, as of a laptop, makes no slow node."""
+"""The cap on one sample, so that a single long pause (a laptop sleeping) is not slowness."""
 
 LATE_S = 0.01
-"""A beat that has lost so much time is late."""
+"""A timer sample counts as late from this much lost time."""
 
 SLOW_SHARE, RECOVERED_SHARE = 0.5, 0.3
-"""The part of the window with late beats at which slowness begins, and at which it ends."""
+"""The fractions of the window with late timers at which slowness starts and ends."""
 
 BUSY_SHARE = 0.35
-"""A process that uses more of a processor is busy, and not slow."""
+"""Above this CPU utilization, a process counts as busy rather than slow."""
 
 STARVED_DELAY_S, STARVED_SHARE = 0.05, 0.8
-"""Busy processes that share processors always wait a little. One is starved only if its delays are
-so long, or if it waits for such a part of the time."""
+"""The mean delay, or fraction of time in the run queue, that indicates CPU starvation. Processes
+that share CPUs always wait a little."""
 
 STALLING_SHARE, STALLING_S = 0.25, 2.0
-"""A process that has lost this part of the time, and so many seconds, may have missed time-outs."""
+"""The fraction and the amount of lost time from which a process may have caused timeouts."""
 
 SLOW_SYNC_S = 0.25
-"""A disk is slow if its syncs take so long."""
+"""The sync latency from which a disk is always slow."""
 
 UNLIKE_SYNC_S, UNLIKE_FACTOR = 0.08, 10
-"""A disk is also slow if they take so long, and so many times as long as those of other nodes."""
+"""A disk is also slow if its sync latency reaches this time and this multiple of the median."""
 
 
 class Beat(NamedTuple):
-    """The seconds from one run of a timer to the next, and what has become of them."""
+    """One timer interval in seconds: length, lateness, and CPU, run queue and throttled time."""
 
     elapsed: float
     delay: float
@@ -59,14 +58,13 @@ class Beat(NamedTuple):
 
 @attrs.define
 class StallMeter:
-    """The beats of the last `WINDOW_S` seconds."""
+    """A sliding window of timer samples over `WINDOW_S` seconds."""
 
     _beats: deque[Beat] = attrs.field(factory=deque)
     _covered_s: float = 0.0
     _is_slow: bool = False
 
     def add(self, beat: Beat) -> None:
-        """Add a beat, and forget the oldest."""
         if beat.elapsed > BEAT_S_MAX:
             beat = Beat(*(seconds * BEAT_S_MAX / beat.elapsed for seconds in beat))
         self._beats.append(beat)
@@ -75,7 +73,7 @@ class StallMeter:
             self._covered_s -= self._beats.popleft().elapsed
 
     def judge(self) -> SpeedReport:
-        """Return if the process stalls, and why."""
+        """Report whether the process is stalling, and why."""
         late = [beat for beat in self._beats if beat.delay >= LATE_S <= beat.lost]
         if not late:
             self._is_slow = False
@@ -105,6 +103,6 @@ class StallMeter:
 
 
 def is_sync_slow(seconds: float, others: Sequence[float]) -> bool:
-    """Return True if a disk is slow whose syncs take so long. `others` are those of other nodes."""
+    """Return True if a sync latency is high, in itself or compared with those of other nodes."""
     is_unlike = bool(others) and seconds >= max(UNLIKE_SYNC_S, UNLIKE_FACTOR * median(others))
     return is_unlike or seconds >= SLOW_SYNC_S

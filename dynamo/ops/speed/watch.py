@@ -1,4 +1,4 @@
-"""Measures the speed of this process, of its disk, and of the way to the other members."""
+"""Measures this process's timer delays, disk sync latency and round-trip times to peers."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ from dynamo.ops.speed.rules import LATE_S, UNLIKE_SYNC_S, Beat, StallMeter, is_s
 from dynamo.runtime.cpu_times import ProcessorTimes
 
 BEAT_S = (0.15, 0.35)
-"""The range of the seconds between two beats. A fixed time could keep in step with the pauses."""
+"""The range of the sampling interval. A fixed interval could synchronize with periodic pauses."""
 
 _GOLDEN = 0.6180339887
-"""Steps of this part spread the times evenly over their range, without dice."""
+"""Golden-ratio steps spread the intervals evenly without a random number generator."""
 
 KEPT_S = 60.0
-"""Seconds for which a member's report and a round trip count."""
+"""How long speed reports and round-trip samples stay valid."""
 
 ROUND_TRIPS = 4
-"""A member answers slowly if it has done so this often in a row."""
+"""The number of consecutive slow round trips that marks a member as slow."""
 
 ASKED_MAX = 8
-"""Members that are asked again with each look."""
+"""The maximum number of apparently slow members probed per check."""
 
 CONNECTED_S = 5.0
-"""A member takes connections if it has taken one within so many seconds."""
+"""A member counts as accepting connections for this long after it accepted one."""
 
 
 @attrs.define(eq=False)
 class SpeedWatch:
-    """The speed of one member. It keeps `NodeIdentity.speed` up to date."""
+    """Monitors this member's latency, and publishes it in `NodeIdentity.speed`."""
 
     kernel: Kernel
 
@@ -48,26 +48,21 @@ class SpeedWatch:
     _step: float = 0.0
     _lost_s: float = 0.0
     _round_trips: dict[str, tuple[tuple[float, float], ...]] = attrs.field(factory=dict)
-    """The times at which the last questions to each member were asked and answered."""
+    """The (sent, received) times of the last requests to each member."""
 
     @property
     def report(self) -> SpeedReport:
         return self.kernel.cluster.identity.speed
 
     def start(self) -> None:
-        """Begin to measure."""
         self._await_beat(self.kernel.env.processor_times())
 
     def stop(self) -> None:
-        """Measure no more."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
     def look(self) -> None:
-        """Judge anew, and ask the members again that seem slow. Call this every few seconds.
-
-        Other members are asked rarely, so a healthy cluster has no messages for this.
-        """
+        """Update the report and probe members that seem slow. A healthy cluster sends nothing."""
         self._judge()
         view, known = self.kernel.cluster.view, self.kernel.cluster.view.peers.by_name
         self._round_trips = {
@@ -79,25 +74,25 @@ class SpeedWatch:
         }
         doubted = [name for name, peer in known.items() if self._seems_slow(peer)]
         if doubted or (self.report.sync or 0.0) >= UNLIKE_SYNC_S:
-            # The others are needed for a comparison. Those with the oldest answers come first.
+            # Probe some other members as a baseline, least recently measured first.
             others = sorted(known.keys() - doubted, key=lambda name: (known[name].told_time, name))
             for name in (*doubted[:ASKED_MAX], *others[:2]):
                 view.ask_again(name)
 
     def report_of(self, peer: PeerState) -> SpeedReport:
-        """Return what a member has lately said of its speed."""
+        """Return a member's speed report, or an empty one if it is stale."""
         is_recent = self._now() - peer.told_time[1] < KEPT_S
         return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
 
     def round_trip_s(self, peer: PeerState) -> float | None:
-        """Return the shortest of a member's last round trips, but a long one only if confirmed."""
+        """Return a member's minimum recent round trip, or None if it is slow but unconfirmed."""
         trips = self._round_trips.get(peer.member.name, ())
         times = [ended - began for began, ended in trips if self._now() - ended < KEPT_S]
         shortest = min(times, default=SLOW_ANSWER_S)
         return shortest if shortest < SLOW_ANSWER_S or len(times) == ROUND_TRIPS else None
 
     def takes_connections(self, peer: PeerState) -> bool:
-        """Return True if a member has taken a new connection of this node since it fell silent."""
+        """Return True if a member has accepted a connection since it became unresponsive."""
         cluster, member = self.kernel.cluster, peer.member
         if not peer.is_running:
             since = cluster.view.gossip.heard.get(member.name, inf) + SLOW_ANSWER_S
@@ -108,7 +103,6 @@ class SpeedWatch:
         return cluster.peer_agent.connected_at(member.address) >= since
 
     def readings(self) -> Iterable[Gauge]:
-        """Yield the metrics of the speed."""
         yield Gauge("stalled_seconds", {(): self._lost_s}, counter=True)
         if self.report.sync is not None:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
@@ -151,7 +145,7 @@ class SpeedWatch:
             seconds, folder = max(usual)
             host, peers = host_of(cluster.view.name), cluster.view.peers.by_name.items()
             told = (self.report_of(peer).sync for name, peer in peers if host_of(name) != host)
-            # While the process stands still, so does the thread that waits for the disk.
+            # A stalled process also stalls its disk thread, which inflates sync latency.
             is_slow = not report.stalls and is_sync_slow(
                 seconds, [s for s in told if s is not None]
             )

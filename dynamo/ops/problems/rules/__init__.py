@@ -1,1 +1,1 @@
-"""Rules that find what is wrong with a node or its cluster, and say what to do."""
+"""Pure rules that derive problems and their remedies from a snapshot of a node's state."""

@@ -1,7 +1,6 @@
-"""Rules that find what is wrong and say it in sentences for people.
+"""Runs all problem rules, and defines those for quorum, down nodes, clocks and security.
 
-They are behind `GET /v1/problems`, `GET /readyz`, the log and the metric `dynamo_problems`. A
-problem is `bad` only if a file cannot be read or written, or may be lost.
+The results feed `GET /v1/problems`, `GET /readyz`, the log and the metric `dynamo_problems`.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_spee
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
 
 GONE_FOR_GOOD_S = 3600.0
-"""If a member is down for more seconds than this, it probably needs help to come back."""
+"""A member that is down for longer than this is unlikely to return on its own."""
 
 CLOCK_S = 1.0
-"""Clocks may differ by this many seconds without a problem."""
+"""The tolerated clock skew."""
 
 CERTIFICATE_S = 14 * 86400.0
-"""A certificate should be replaced so many seconds before it ends."""
+"""How long before a certificate's expiry the warning starts."""
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
@@ -47,7 +46,7 @@ def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[P
     """Return the problems in a snapshot together with those of features, the worst first."""
     of_speed, seen = explain_by_speed(seen)
     of_processes, seen = list(process_problems(seen)), with_hosts(seen)
-    # A closed port comes before what follows from it.
+    # List a closed port before its consequences.
     found = [*disk_problems(seen), *of_speed, *tcp_problems(seen), *serving_problems(seen)]
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
@@ -126,7 +125,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             "missing nodes exist.",
             remedies,
         )
-    # If only processes are missing, `process_away` says what that means.
+    # If only processes are down, `process_away` describes the impact.
     if partitions.short and (seen.silent or not seen.silent_processes):
         yield Problem(
             "copies_missing",
@@ -140,7 +139,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
-    """Return what brings the members back that this node cannot use."""
+    """Return the remedies for the members that this node cannot reach."""
     blocked = {other.name: other.address for other in seen.neighbours if other.tcp_blocked}
     down = [name for name in seen.silent if name not in blocked and name not in seen.slow]
     start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
@@ -160,7 +159,7 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
 
 
 def _share(count: int, partitions: Partitions) -> str:
-    """Return how many files lie in so many partitions, as the beginning of a sentence."""
+    """Describe the fraction of files in `count` partitions, such as "About 5 % of all files"."""
     total = partitions.whole + partitions.short + partitions.unreadable
     if count == total:
         return "All files"
@@ -215,7 +214,7 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
 
 
 def _may_lack_files(seen: Snapshot) -> bool:
-    """Return True if all copies of some files may be on members that are away."""
+    """Return True if all replicas of some files may be on down members."""
     return 0 < seen.copies_least <= sum(other.away_s > 0 for other in seen.neighbours)
 
 
@@ -236,13 +235,13 @@ def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
 
 
 def _if_gone(seen: Snapshot, name: str) -> Remedy:
-    """Return what to do if a member is gone for good, with a command that the cluster accepts."""
+    """Return the remedy for a permanently lost member: removal if possible, else replacement."""
     away = [other for other in seen.neighbours if other.away_s]
     staying = seen.members - 1 - sum(other.is_removed for other in away)
     can_agree = seen.members - len(away) >= majority(seen.members)
     if can_agree and staying >= max(seen.copies, seen.copies_most):
         advice, verb = "remove it. Its data is then re-replicated.", "remove"
-    else:  # No other node could take its copies, or too few are left to change the ring.
+    else:  # No other node could take its replicas, or no majority is left to change the ring.
         advice, verb = "replace it with an empty node. This command prints the steps.", "replace"
     risk = ""
     # Two members may be the only ones that have acknowledged a write.
@@ -253,10 +252,7 @@ def _if_gone(seen: Snapshot, name: str) -> Remedy:
 
 
 def _clock_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield problems of clocks.
-
-    If most neighbours differ from this node in the same direction, its own clock is wrong.
-    """
+    """Yield clock skew problems. If a majority of peers is off the same way, blame this node."""
     there = sum(not other.away_s for other in seen.neighbours)
     for word, sign in (("behind", 1), ("ahead of", -1)):
         off = sorted(

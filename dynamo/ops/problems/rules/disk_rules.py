@@ -1,5 +1,4 @@
-"""Rules that find problems of a node's own disk. `dynamo.ops.problems.rules.cluster_rules` has all
-others."""
+"""Problem rules for a node's own disk: failures, low space and corruption."""
 
 from __future__ import annotations
 
@@ -11,17 +10,16 @@ from dynamo.text.phrases import spoken_count, spoken_size
 
 MONTH_S = 30 * DAY_S
 TRUSTED_S = 3 * DAY_S
-"""A pace that is known for so long warns a month ahead. Any other warns a week ahead."""
+"""With this much history, warn a month before the disk is full; otherwise a week before."""
 
 LOW_SHARE = 0.2
-"""Free part of a disk below which it has little room, unless the node's copies fit in again."""
+"""Warn below this fraction of free space, unless the free space exceeds the node's own data."""
 
 LOW_BYTES = 2 * 10**9
-"""The copies of a node count as at least so many bytes for that."""
+"""The lower bound on the size of the node's data in the `LOW_SHARE` check."""
 
 
 def disk_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield the problems of this node's disk."""
     yield from _failures(seen)
     yield from _room_problems(seen)
     yield from _damages(seen)
@@ -92,7 +90,7 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _early_warning(disk: DiskState, me: str) -> str:
-    """Return a sentence if the disk will soon be full or has little room, else ""."""
+    """Return a warning if the disk is low on space or will soon be full, otherwise ""."""
     ahead_s = MONTH_S if disk.pace_known_s >= TRUSTED_S else WEEK_S
     if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)

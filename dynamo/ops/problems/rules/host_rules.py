@@ -1,8 +1,6 @@
-"""Hosts with several processes: they count as one node, and a missing process or disk is a
-problem.
+"""Problem rules for multi-process hosts: processes and disks that are down.
 
-All other rules know only nodes. So a host that is away is one problem, however many processes it
-has.
+The other rules see each host as one node, so a host failure is a single problem.
 """
 
 from __future__ import annotations
@@ -19,11 +17,11 @@ from dynamo.ops.problems.rules.speed_rules import speed_up
 from dynamo.text.phrases import spoken_names, spoken_size
 
 UNEQUAL = 1.25
-"""The factor by which the room of a node's processes may differ without a problem."""
+"""The tolerated ratio between the disk capacities of a node's processes."""
 
 
 def with_hosts(seen: Snapshot) -> Snapshot:
-    """Return a snapshot whose neighbours are the other hosts, from one with all other members."""
+    """Return the snapshot with the processes of each other host merged into one neighbour."""
     named = {other.name: other for other in seen.neighbours}
     return attrs.evolve(
         seen,
@@ -92,7 +90,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _disk_problems(seen: Snapshot, named: Mapping[str, Neighbour]) -> Iterator[Problem]:
-    """Yield a problem for each disk that is away, and for processes on disks of different sizes."""
+    """Yield a problem for each failed disk, and for processes on disks of different sizes."""
     for name, disk in seen.disks.items():
         is_out = name in seen.silent_processes and name in named and _is_out(named[name])
         if disk.state != "lost" and (disk.fault or is_out):
@@ -143,5 +141,5 @@ def _belongs(process: Neighbour) -> bool:
 
 
 def look_at_log(hosts: Iterable[str]) -> Remedy:
-    """Return what to do about hosts that lack processes."""
+    """Return the remedy for hosts with processes that are down."""
     return Remedy(f"If this persists, check the log of {spoken_names(hosts)}.")

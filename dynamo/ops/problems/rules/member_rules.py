@@ -1,7 +1,4 @@
-"""Rules that find problems between nodes, and files that clients use in a harmful way.
-
-`dynamo.ops.problems.rules.cluster_rules` has the rules about a member that is away.
-"""
+"""Problem rules for blocked ports, stuck hints, zone failures, mixed releases and siblings."""
 
 from __future__ import annotations
 
@@ -12,11 +9,11 @@ from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snaps
 from dynamo.text.phrases import spoken_count, spoken_names
 
 TOGETHER_S = 3.0
-"""Members that die at the same moment are noticed within so many seconds."""
+"""Member failures detected within this many seconds count as simultaneous."""
 
 
 def member_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield the problems of members that are up, and of members that went away together."""
+    """Yield the problems of live members, and of simultaneous failures in a zone."""
     for other in seen.neighbours:
         if other.undelivered and not other.tcp_blocked:
             yield _undelivered(seen, other)
@@ -30,10 +27,10 @@ def member_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield the problems of TCP ports that do not answer, while gossip over UDP passes."""
+    """Yield problems for unreachable TCP ports on members whose UDP gossip works."""
     blocked = [other for other in seen.neighbours if other.tcp_blocked]
     up = [other for other in seen.neighbours if not other.away_s]
-    # If both ways fail, the other member's problem says it.
+    # If both directions fail, the other member's problem covers it.
     callers = set(seen.unreached_by) - {other.name for other in blocked}
     if callers:
         yield _port_closed(seen.name, seen.address, spoken_names(callers))
@@ -52,7 +49,7 @@ def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _port_closed(name: str, address: str, callers: str) -> Problem:
-    # Both sides say the same sentence, so that `dynamo doctor` shows it once.
+    # Both sides use the same text, so that `dynamo doctor` can deduplicate it.
     return Problem(
         "port_closed",
         "warn",
@@ -149,7 +146,7 @@ def _mixed_releases(seen: Snapshot) -> Problem:
 
 
 def _crowded_files(seen: Snapshot) -> Problem:
-    """Return one problem for all files with many versions. The worst of them is named."""
+    """Return one problem for all files with many siblings, naming the worst."""
     name, count = max(seen.crowded.items(), key=lambda item: (item[1], item[0]))
     others = len(seen.crowded) - 1
     has = "other file has" if others == 1 else "other files have"

@@ -1,7 +1,4 @@
-"""Snapshots of a node's state and of its neighbours, and the parts of a problem.
-
-`dynamo.ops.problems.rules.cluster_rules` finds the problems in a snapshot.
-"""
+"""The input (`Snapshot`) and output (`Problem`) of the problem rules."""
 
 from __future__ import annotations
 
@@ -25,10 +22,10 @@ WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "process_away": frozenset(("node_away",)),
     "disk_away": frozenset(("node_away",)),
 }
-"""The codes of the problems that take the place of a problem when it gets worse."""
+"""Maps a problem code to the codes that supersede it when the problem escalates."""
 
 CertificateUse = Literal["clients", "other nodes"]
-"""The side that a certificate of a node is for."""
+"""Who a node presents a certificate to."""
 
 
 class Remedy(msgspec.Struct, frozen=True):
@@ -36,7 +33,7 @@ class Remedy(msgspec.Struct, frozen=True):
 
     text: str
     command: str = ""
-    """A line for a shell, "" if there is none."""
+    """A shell command, or ""."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -59,7 +56,7 @@ class Problem(msgspec.Struct, frozen=True):
     """Ways to solve the problem."""
 
     stops: bool = False
-    """True if the node is not ready for clients because of this."""
+    """True if the problem makes the node fail its readiness check."""
 
 
 Found = tuple[Problem, float]
@@ -68,16 +65,16 @@ Found = tuple[Problem, float]
 
 @attrs.frozen
 class Partitions:
-    """Numbers of partitions, by how many of their copies can be reached."""
+    """The number of partitions in each redundancy state."""
 
     whole: int = 0
-    """Partitions with all copies."""
+    """Healthy partitions, with all replicas."""
 
     short: int = 0
-    """Partitions with too few copies, which can still be read."""
+    """Degraded partitions, which can still be read."""
 
     unreadable: int = 0
-    """Partitions with too few copies to be read."""
+    """Unavailable partitions, with too few replicas to be read."""
 
     unknown: int = 0
     """Partitions whose replicas or fragments have not been verified."""
@@ -90,55 +87,54 @@ class Neighbour:
     name: str
     liveness: str = "alive"
     away_s: float = 0.0
-    """Seconds since this node last believed it to be up. 0 if it is up."""
+    """How long the member has been down, or 0 if it is up."""
 
     kept: int = 0
-    """Number of hints that other nodes keep for it."""
+    """The number of hints stored for the member."""
 
     keepers: tuple[str, ...] = ()
-    """Nodes that keep these hints."""
+    """The nodes that hold hints for the member."""
 
     mismatch: str = ""
-    """The reason why it cannot be in one cluster with this node, or "" if it can."""
+    """Why the member's configuration is incompatible with this node's, or ""."""
 
     clock_ahead_s: float = 0.0
-    """Seconds by which its clock is ahead of this node's clock."""
+    """The member's clock offset relative to this node."""
 
     refilling: int = 0
-    """Partitions that it has not recovered since it lost its disk."""
+    """The partitions remaining in the member's disk recovery."""
 
     zone: str = ""
     died_s: float | None = None
-    """Seconds since this node saw it die, None if it did not."""
+    """Seconds since this node saw the member fail, or None."""
 
     undelivered: int = 0
-    """Number of hints on this node that should have reached it long ago, because it is up."""
+    """The number of overdue hints on this node for a member that is up."""
 
     udp_blocked: bool = False
-    """True if it has long answered over TCP only, and no flood of datagrams explains that."""
+    """True if the member is persistently reachable over TCP only, without a UDP flood."""
 
     address: str = ""
-    """Its address for other nodes."""
+    """The member's cluster address."""
 
     tcp_blocked: bool = False
-    """True if it sends gossip, but its TCP port does not answer this node."""
+    """True if the member's gossip arrives but its TCP port is unreachable."""
 
     is_of_other_family: bool = False
-    """True if only one of its address and this node's port is IPv6."""
+    """True if the member and this node use different IP address families."""
 
     is_removed: bool = False
-    """True if an operator has begun to remove it."""
+    """True if the member is being removed from the ring."""
 
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     round_trip_s: float | None = None
-    """Seconds that it has lately needed to answer this node, at least. None if not known."""
+    """The member's minimum recent round-trip time, or None if unknown."""
 
     takes_connections: bool = False
-    """True if it is silent, although it has taken a new connection. So its process exists."""
+    """True if the member accepts connections but does not respond, so its process exists."""
 
     @property
     def is_running(self) -> bool:
-        """True if it is believed to be up."""
         return not self.away_s and self.liveness in ("alive", "suspect")
 
 
@@ -150,10 +146,10 @@ class DiskState:
     """Path of the data directory."""
 
     is_listed: bool = False
-    """True if its node lists disks, so that it is only one of them, or has none of the files."""
+    """True if the node has a disk list, so this disk holds only some of its files, or none."""
 
     faults: tuple[str, ...] = ()
-    """Descriptions of what fails now."""
+    """The current disk errors."""
 
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
@@ -166,31 +162,31 @@ class DiskState:
     """Expected time until the disk is full, in seconds. None if it does not fill up."""
 
     pace_known_s: float = 0.0
-    """The length of time from which `full_in_s` is predicted."""
+    """The length of the history behind the `full_in_s` forecast."""
 
     size: int = 0
-    """Bytes of the disk without the node's reserve, 0 if it is not known."""
+    """The disk size minus the reserve, or 0 if unknown."""
 
     free: int = 0
-    """Bytes that new copies can take."""
+    """The bytes available for new replicas."""
 
     inodes: int = 0
     inodes_free: int = 0
-    """Both are 0 if the file system does not limit the number of files."""
+    """Like `inodes`, 0 if the file system has no inode limit."""
 
     stored: int = 0
-    """Bytes of this node's copies."""
+    """The total size of this node's replicas."""
 
     restored: int = 0
-    """Number of times that folders were missing and were made again."""
+    """How often missing directories were recreated."""
 
     damaged: int = 0
-    """Number of corrupt copies that are not replaced yet."""
+    """The number of corrupt replicas awaiting repair."""
 
     set_aside: SetAside = attrs.field(factory=SetAside)
 
     limit: str = ""
-    """A sentence if the store cannot grow although the disk has room."""
+    """Why the store cannot grow despite free disk space, or ""."""
 
 
 @attrs.frozen(kw_only=True)
@@ -199,13 +195,12 @@ class Snapshot:
 
     name: str
     process: int = 0
-    """The number of the process that looks, from 1 on. 0 if the node has no other one."""
+    """The 1-based number of this process, or 0 on a single-process node."""
 
     api: str = ""
     """Address for clients."""
 
     has_tls: bool = False
-    """True if clients have to use TLS."""
 
     joined: bool = True
     why_not_joined: str = ""
@@ -213,13 +208,12 @@ class Snapshot:
     """True if this node cannot join because its configuration differs from the members'."""
 
     role: str = "active"
-    """Role of this node in the ring."""
 
     copies: int = 1
-    """Number of copies that files have by default."""
+    """The default replication factor."""
 
     needed: int = 1
-    """Number of replicas that must answer by default."""
+    """The default quorum size."""
 
     members: int = 1
     """Number of nodes in the ring."""
@@ -228,19 +222,19 @@ class Snapshot:
     """Number of nodes that are up."""
 
     silent: tuple[str, ...] = ()
-    """Nodes of the ring of which no process is healthy now."""
+    """Ring nodes without any healthy process."""
 
     silent_processes: tuple[str, ...] = ()
-    """Processes of the other nodes of the ring, and of this one, that are not healthy now."""
+    """Unhealthy processes of the nodes that are not in `silent`, including this node."""
 
     unused_processes: str = ""
-    """The reason why the ring has fewer processes of this node than it runs, or ""."""
+    """Why some of this node's processes are not in the ring, or ""."""
 
     disks: Mapping[str, HostDisk] = attrs.field(factory=dict)
-    """The disks that the nodes list which are up, by the names of their members."""
+    """The listed disks of live nodes, by member name."""
 
     process_room: tuple[int, ...] = ()
-    """If this node lists no disks, the bytes of disk that each of its processes has."""
+    """The disk capacity of each process, if this node has no disk list."""
 
     has_unavailable_data: bool = False
     """True if the last survey of redundancy has found data that cannot be read."""
@@ -250,35 +244,34 @@ class Snapshot:
     disk: DiskState = attrs.field(factory=DiskState)
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     slow: tuple[str, ...] = ()
-    """Nodes that are slow, perhaps this one too. `explain_by_speed` finds them."""
+    """Slow nodes, possibly including this one. Set by `explain_by_speed`."""
 
     paused: tuple[str, ...] = ()
     """Names of paused background tasks."""
 
     change_waits: tuple[str, ...] = ()
-    """Sentences that say what a ring change waits for."""
+    """The reasons why the ring change is blocked."""
 
     change_needs: tuple[str, ...] = ()
-    """Members that are down or hindered, and without which a ring change cannot go on."""
+    """The down or impaired members that block the ring change."""
 
     address: str = ""
-    """This node's address for other nodes."""
+    """This node's cluster address."""
 
     unreached_by: tuple[str, ...] = ()
-    """Members that say that they cannot reach this node's TCP port."""
+    """Members that report this node's TCP port as unreachable."""
 
     copies_least: int = 0
-    """The lowest number of copies that a bucket has, 0 if there is no bucket."""
+    """The lowest replication factor of any bucket, or 0 without buckets."""
 
     copies_most: int = 0
-    """The highest such number."""
+    """The highest replication factor of any bucket."""
 
     releases: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
-    """The nodes that run each release, if they have differed for over a day. "" is an old release
-    that does not tell its name."""
+    """Nodes by release, if releases have been mixed for over a day. "" is an unknown release."""
 
     crowded: Mapping[str, int] = attrs.field(factory=dict)
-    """Names of files with many concurrent versions, and how many they have."""
+    """The sibling count of each file that has many siblings."""
 
     late_scrub_age_s: float = 0.0
     """Seconds since the last complete scrub pass if the scrub is late, otherwise 0."""
@@ -293,10 +286,10 @@ class Snapshot:
     """Address at which more datagrams arrive than this node can read, "" if there is none."""
 
     open_at: str = ""
-    """Address at which strangers can reach this node without a secret, "" if there is none."""
+    """The cluster address if other machines can use it without a secret, otherwise ""."""
 
     open_to_clients: bool = False
-    """True if other machines can use this node without an access key, and nobody decided that."""
+    """True if remote clients need no access key although `access` was not set explicitly."""
 
     certificates_end_s: Mapping[CertificateUse, float] = attrs.field(factory=dict)
     """Seconds for which each certificate of the node is still valid."""
@@ -306,16 +299,16 @@ class Snapshot:
 
     @property
     def part(self) -> str:
-        """The node's name, with the process that looks if it has several."""
+        """The node name, with the process number on a multi-process node."""
         return f"{self.name} (process {self.process})" if self.process else self.name
 
     @property
     def node(self) -> str:
-        """The node as `dynamo --node` takes it."""
+        """This node's address as a value for `dynamo --node`."""
         return f"https://{self.api}" if self.has_tls else self.api
 
     def ask(self, path: str, options: str = "") -> str:
-        """Return the command that sends a request to this node."""
+        """Return a curl command for a request to this node."""
         if self.has_tls:
             options += ' --cacert ca.pem -H "Authorization: Bearer $DYNAMO_ADMIN_TOKEN"'
         return f"curl{options} http{'s' * self.has_tls}://{self.api}{path}"

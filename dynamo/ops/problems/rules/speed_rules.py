@@ -1,9 +1,8 @@
-"""Rules that name a slow node, starved processors and a slow disk.
+"""Problem rules for slow nodes, CPU starvation and slow disks.
 
-A slow process misses time-outs, and so do its peers. That looks like a firewall, or like a node
-that is away. So these rules come first, and take what they explain out of the snapshot.
-
-All nodes say the same sentence about a slow one, so that `dynamo doctor` shows it once.
+A slow process causes timeouts that look like a firewall or a node failure. These rules therefore
+run first, and remove the symptoms that they explain from the snapshot. All nodes use the same text
+for a slow node, so that `dynamo doctor` can deduplicate it.
 """
 
 from __future__ import annotations
@@ -21,19 +20,16 @@ from dynamo.text.phrases import latency
 CODES = ("processors_starved", "node_slow", "disk_slow")
 
 SLOW_ANSWER_S, UNLIKE_FACTOR = 0.25, 5
-"""A member answers slowly if it needs so long, and so many times as long as the others."""
+"""A member is slow if its round trip reaches both this time and this multiple of the median."""
 
 AWAY_S = 20.0
-"""A slow member that is away for less time has probably not died."""
+"""A slow member that has been down for less than this is probably still running."""
 
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
 
 
 def explain_by_speed(seen: Snapshot) -> tuple[list[Problem], Snapshot]:
-    """Return the problems of speed, and the snapshot without the signs that they explain.
-
-    `seen` has all members. Each host gets one problem of a kind.
-    """
+    """Return slowness problems (one per host and code), and the snapshot minus their symptoms."""
     found: dict[tuple[str, str], Problem] = {}
     for problem in _speed_problems(seen):
         found.setdefault((problem.code, problem.about), problem)
@@ -56,7 +52,7 @@ def explain_by_speed(seen: Snapshot) -> tuple[list[Problem], Snapshot]:
 
 
 def speed_up(seen: Snapshot) -> Remedy:
-    """Return what to do about a problem that follows from the slow nodes."""
+    """Return the remedy for a problem caused by slow nodes."""
     return Remedy(
         f"Fix the slowness of {' and '.join(seen.slow[:3])}. This command shows the cause.",
         f"dynamo doctor --node {seen.node}",
@@ -76,12 +72,12 @@ def _speed_problems(seen: Snapshot) -> Iterator[Problem]:
 
 
 def _has_trouble(seen: Snapshot, other: Neighbour) -> bool:
-    """Return True if this node and a member miss each other's answers."""
+    """Return True if requests between this node and a member are timing out."""
     return other.tcp_blocked or other.udp_blocked or other.name in seen.unreached_by
 
 
 def _reported(node: str, speed: SpeedReport, has_trouble: bool) -> Iterator[Problem]:
-    """Yield the problems that follow from what a member says about itself."""
+    """Yield the problems in a member's own speed report."""
     if speed.is_slow or (speed.stalls and has_trouble):
         yield _stalling(node, speed)
     if speed.slow_disk:
@@ -123,7 +119,7 @@ def _stalling(node: str, speed: SpeedReport) -> Problem:
 
 
 def _answering_slowly(seen: Snapshot) -> Iterator[Problem]:
-    """Yield the members that this node finds slow, although they have not said so."""
+    """Yield problems for members with high round-trip times that report no stalls themselves."""
     others = [other for other in seen.neighbours if not other.away_s and not other.speed.stalls]
     trips = {host_of(o.name): o.round_trip_s for o in others if o.round_trip_s is not None}
     trips.pop(seen.name, None)
