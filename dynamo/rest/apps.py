@@ -1,4 +1,4 @@
-"""All routes for buckets and files. With a kernel they are a complete store."""
+"""Collects the REST routes for buckets and files."""
 
 from __future__ import annotations
 

@@ -1,11 +1,10 @@
 """Conditional requests (RFC 9110 §13).
 
-`evaluate` checks `If-Match`, `If-None-Match` and their relatives with dates, in the order of
-§13.2.2. An ETag has its quotes, and ours are never weak. Dates are compared in whole seconds, as
-HTTP has no finer ones. A date that cannot be parsed is ignored (§13.1.3, §13.1.4).
+Preconditions are evaluated in the order of §13.2.2. ETags include their quotes, and ours are always
+strong. Dates have one-second resolution, and invalid ones are ignored (§13.1.3, §13.1.4).
 
-`werkzeug.http` reads these headers in other ways. It takes ETags without quotes and dates in other
-zones, loses a whole list for one broken ETag, and raises an error for a very large year.
+`werkzeug.http` is unsuitable: it accepts unquoted ETags and non-GMT dates, drops a whole list for
+one malformed ETag, and raises on very large years.
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ from dynamo.rest.permissions import rights_of
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
 
 OF_WRITES = frozenset((b"if-match", b"if-none-match"))
-"""The headers with conditions that a write can heed."""
+"""Precondition headers supported on writes."""
 
 OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
-"""The headers with conditions that a read heeds."""
+"""Precondition headers supported on reads."""
 
 _ALL = OF_READS | {b"if"}
 _QUOTES = str.maketrans("", "", "\"'\\")
@@ -45,11 +44,7 @@ def evaluate(
     if_none_match: str | None = None,
     if_modified_since: str | None = None,
 ) -> Outcome:
-    """Return how to answer a conditional GET or HEAD.
-
-    `etag` and `modified_s` (seconds since the epoch) describe the file, the others are the
-    request's headers. "failed" means 412 Precondition Failed.
-    """
+    """Evaluate precondition headers against a file's ETag and Unix mtime. "failed" means 412."""
     if if_match is not None:
         if not _any_match(if_match, etag, weak=False):
             return "failed"
@@ -67,7 +62,7 @@ def evaluate(
 
 
 def is_known(request: Request, etag: str) -> bool:
-    """Return True if the client has the content with this ETag already, so that 304 will do."""
+    """Return True if If-None-Match matches `etag`, so that the response can be 304."""
     return _any_match(request.header(b"if-none-match") or "", etag, weak=True)
 
 
@@ -91,10 +86,7 @@ def parse_date(text: str) -> int | None:
 
 
 def _any_match(header: str, etag: str, *, weak: bool) -> bool:
-    """Return True if `header`, a list of ETags or `*`, contains `etag`.
-
-    A malformed list contains nothing from its first error on.
-    """
+    """Match `etag` against `*` or an ETag list, stopping at the first malformed item."""
     at = 0
     while at < len(header):
         found = _TAG.match(header, at)
@@ -110,24 +102,20 @@ def _any_match(header: str, etag: str, *, weak: bool) -> bool:
 
 
 def has_tags(header: str | None) -> bool:
-    """Return True if a condition names ETags, and not just any file."""
+    """Return True if a precondition header lists ETags rather than `*`."""
     return unquote_star(header) not in (None, "*")
 
 
 def unquote_star(header: str | None) -> str | None:
-    """Return `*` for a star in quotes, and any other header as it is.
+    """Treat a quoted `*` as the wildcard, because some clients quote every value.
 
-    Some clients put every value in quotes. As an ETag, the star would match no file, so a write
-    "only if new" would replace one.
+    As an ETag it would match nothing, and a create-only write would overwrite the file.
     """
     return "*" if header is not None and _bare(header).removeprefix("W/") == "*" else header
 
 
 def quote_tags(header: str | None) -> str | None:
-    """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
-
-    Many S3 clients send an ETag without its quotes, and some add a second pair.
-    """
+    """Normalize the quoting of an ETag list. S3 clients often omit or double the quotes."""
     header = unquote_star(header)
     if header is None or is_tag_list(header):
         return header
@@ -152,10 +140,9 @@ def admit_condition(
     if_none_match: str | None,
     shown: Callable[[str], str] = str,
 ) -> Condition | None:
-    """Return the condition of a write, as `write_condition` does, if the client may ask for it.
+    """Authorize and build a write precondition.
 
-    The answer to a condition with ETags tells something of the content. So raise `AccessDenied` if
-    the client may not read the file.
+    Comparing ETags reveals information about the content, so it requires read permission.
     """
     if has_tags(if_match) or has_tags(if_none_match):
         rights_of(request).require("GetObject", bucket, key)
@@ -166,9 +153,9 @@ def admit_condition(
 def write_condition(
     if_match: str | None, if_none_match: str | None, shown: Callable[[str], str] = str
 ) -> Condition | None:
-    """Return the condition that these headers put on a write, or None if there is neither.
+    """Build a write precondition from If-Match and If-None-Match, or return None.
 
-    `shown` turns the stored ETag of a version into the one that the client sees, without quotes.
+    `shown` maps a stored ETag to the unquoted one that clients see.
     """
     if if_match is None and if_none_match is None:
         return None
@@ -184,10 +171,7 @@ def write_condition(
 
 
 def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
-    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None.
-
-    It includes the guard that the client's right may depend on.
-    """
+    """Return a write's precondition, including any ownership check from access control, or None."""
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
         return rights_of(request).guard_of(bucket, key)
@@ -200,10 +184,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
 
 
 def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: frozenset[bytes]) -> None:
-    """Refuse a write with a condition that is not `heeded`, or for a part of a file.
-
-    A client that relied on an ignored condition would lose data.
-    """
+    """Reject partial writes and preconditions not in `heeded`. Ignoring them could lose data."""
     if not heeded.issuperset(fields.keys() & _ALL):
         raise NotOffered(
             "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "

@@ -1,7 +1,6 @@
-"""The causal context of a file, as the token that a client gets with a read.
+"""Encodes a file's causal context (vector clock) as a token for clients.
 
-The client sends it back with its next write, which then replaces exactly the versions that the
-client has seen (Dynamo paper, §4.4).
+A write that includes the token replaces exactly the siblings that were read (Dynamo paper, §4.4).
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from dynamo.kernel.model.record import Context, Version
 
 
 def context_token(coordinator: Coordinator, found: ReadResult) -> str:
-    """Return the token for what a read has found."""
+    """Return the causal context token for a read result."""
     return coordinator.tokens.encode(found.record.context, found.bucket.bucket_id, found.key)
 
 
@@ -30,6 +29,6 @@ def partial_context_token(coordinator: Coordinator, found: ReadResult, shown: Ve
 
 
 async def read_context(coordinator: Coordinator, token: str, bucket: str, key: str) -> Context:
-    """Return the context in a token. Raise `BadRequest` if it is not one of this file."""
+    """Decode a context token. Raise `BadRequest` if it is invalid or belongs to another file."""
     found = await coordinator.find_bucket(bucket)
     return coordinator.tokens.decode(token, found.bucket_id, key)

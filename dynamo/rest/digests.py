@@ -1,7 +1,7 @@
-"""The check of a body against the digests that its client has sent.
+"""Verifies a request body against the digests that the client sent.
 
-The check fails while the last bytes are read, so the reader stores nothing. `check_digests` reads
-the headers of the forms and of `/v1`. S3 reads its own into `Claim`s.
+A mismatch fails the final read, so nothing is stored. `check_digests` parses the REST headers; the
+S3 API builds its own `Claim`s.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import LARGE_BYTES, Run
 
 UNSIGNED = b"UNSIGNED-PAYLOAD"
-"""Stands in X-Amz-Content-SHA256 in place of a digest."""
+"""The X-Amz-Content-SHA256 value for an unsigned body."""
 
 _DIGEST = re.compile(r"\s*([A-Za-z0-9-]+)=(:?)([A-Za-z0-9+/=]*)\2\s*")
 _SIZES = {"md5": 16, "sha256": 32}
 _LISTED = {"md5": "md5", "sha-256": "sha256"}
-"""The algorithms by their names in a list of digests."""
+"""Maps algorithm names in Digest headers to `hashlib` names."""
 _PLAIN_DIGESTS = (
     (b"content-md5", "md5", False),
     (b"x-dynamo-sha256", "sha256", True),
@@ -37,7 +37,7 @@ _DIGEST_HEADERS = frozenset((*(name for name, _, _ in _PLAIN_DIGESTS), *_DIGEST_
 
 
 class Checksum(Protocol):
-    """A checksum over bytes that arrive in pieces."""
+    """An incremental checksum, like a `hashlib` object."""
 
     def update(self, data: bytes, /) -> None: ...
 
@@ -45,16 +45,16 @@ class Checksum(Protocol):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """A digest that a client expects of its body."""
+    """A digest that the client declared for the body."""
 
     algorithm: str
     digest: bytes
     refusal: Callable[[Claim, bytes], Exception]
-    """Returns the error for a body that has another digest. It gets this claim and that digest."""
+    """Builds the mismatch error from this claim and the actual digest."""
 
 
 class CheckedBody:
-    """A body whose digests are computed while it passes, as a `ByteSource`."""
+    """A `ByteSource` that computes and verifies digests while it is read."""
 
     def __init__(
         self,
@@ -63,8 +63,8 @@ class CheckedBody:
         checksums: Mapping[str, Checksum] = {},
         in_thread: Run | None = None,
     ) -> None:
-        """`checksums` are computed too, by algorithm. A claim that none of them serves must have an
-        algorithm of `hashlib`. `in_thread` runs long computations in another thread."""
+        """`checksums` supplies hash objects by algorithm; other claims use `hashlib`. `in_thread`
+        offloads the hashing of large reads."""
         self.length = source.length
         self._source, self._claims, self._in_thread = source, claims, in_thread
         self._running = dict(checksums)
@@ -72,18 +72,15 @@ class CheckedBody:
             if claim.algorithm not in self._running:
                 self._running[claim.algorithm] = hashlib.new(claim.algorithm, usedforsecurity=False)
         self._pending: Deferred[None] | None = None
-        """The result of a computation in another thread."""
+        """The hash update running in a worker thread, if any."""
 
     async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes, fewer at the end.
-
-        Raise the refusal of the first claim that does not fit the body.
-        """
+        """Read up to `size` bytes. At the end of the body, raise if a digest does not match."""
         data = await self._source.read(size)
         if self._pending is not None:
             await self._wait_for_thread()
         if self._in_thread is not None and len(data) >= LARGE_BYTES:
-            # The caller works on this piece meanwhile.
+            # Hash in parallel with the caller's processing.
             self._pending = self._in_thread(lambda: self._update(data))
         else:
             self._update(data)
@@ -97,7 +94,7 @@ class CheckedBody:
         return data
 
     def claims(self) -> Iterable[Claim]:
-        """Return the claims to check, once the body was read."""
+        """Return the digests to verify. Called after the whole body has been read."""
         return self._claims
 
     async def _wait_for_thread(self) -> None:
@@ -111,7 +108,7 @@ class CheckedBody:
 
 
 def decode_digest(text: bytes | str, size: int, *, is_hex: bool = False) -> bytes | None:
-    """Return a digest of `size` bytes from its text in base64, or None if the text is not one."""
+    """Decode a base64 or hex digest of `size` bytes. Return None if it is invalid."""
     try:
         plain = text.decode("ascii") if isinstance(text, bytes) else text
         digest = bytes.fromhex(plain) if is_hex else base64.b64decode(plain, validate=True)
@@ -121,7 +118,7 @@ def decode_digest(text: bytes | str, size: int, *, is_hex: bool = False) -> byte
 
 
 def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
-    """Return a body that fails at its end unless it has the SHA-256 that the client has signed."""
+    """Wrap a body so that it is verified against the signed X-Amz-Content-SHA256."""
     name = b"x-amz-content-sha256"
     text = fields.get(name, UNSIGNED)
     if text == UNSIGNED:
@@ -132,10 +129,7 @@ def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
 def check_digests(
     body: ByteSource, fields: Mapping[bytes, bytes], in_thread: Run | None = None
 ) -> ByteSource:
-    """Return a body that fails at its end unless it has the digests that these headers name.
-
-    `in_thread` is that of `CheckedBody`. Raise `BadRequest` if two headers contradict.
-    """
+    """Wrap a body so that all digest headers are verified. Raise `BadRequest` if they conflict."""
     if _DIGEST_HEADERS.isdisjoint(fields):
         return body
     sent: dict[str, bytes] = {}
@@ -181,7 +175,7 @@ def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
 
 
 def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
-    """Add the digest from the header `name` to `claims`. Raise `BadRequest` if it contradicts."""
+    """Record the digest from header `name`. Raise `BadRequest` if it conflicts with another."""
     if claims.setdefault(algorithm, digest) != digest:
         raise BadRequest("digest_mismatch", f"{title_of(name)} contradicts another digest.")
 
@@ -197,6 +191,6 @@ def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
 
 
 def title_of(name: bytes) -> str:
-    """Return a header's name as people write it, such as Content-MD5."""
+    """Return a header name in its conventional capitalization, such as Content-MD5."""
     words = name.strip().decode("latin-1").title()
     return words.replace("Md5", "MD5").replace("Sha256", "SHA256")

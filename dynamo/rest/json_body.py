@@ -1,4 +1,4 @@
-"""Request bodies in JSON. An error names the field, its value, and what would be right."""
+"""Decodes JSON request bodies, with errors that name the field and the expected value."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ async def read_json(
     code: str = "bad_body",
     what: str = "body",
 ) -> T:
-    """Decode the JSON body as a struct of type `kind`. An empty body has all defaults.
+    """Decode the JSON body into the struct `kind`. An empty body yields the defaults.
 
-    Query parameters are refused. If they were ignored, `?cancel=true` would make a node leave.
+    Query parameters are rejected: an ignored `?cancel=true` would start a decommission.
     """
     read_query(request, NO_PARAMETERS)
     refuse_unheeded(request.head.fields)
@@ -59,9 +59,9 @@ async def read_json(
 
 
 def decode_body(data: bytes, kind: type[T], code: str = "bad_body") -> T:
-    """Return the struct in a body. Raise `BadRequest` with this code, and say what is wrong.
+    """Decode JSON into a struct, or raise a descriptive `BadRequest` with `code`.
 
-    Numbers and truths may be in quotes, and have units (`dynamo.text.values`).
+    Numbers and booleans may be quoted, and numbers may have units (`dynamo.text.values`).
     """
     with suppress(msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return msgspec.json.decode(data or b"{}", type=kind)
@@ -78,19 +78,19 @@ def decode_body(data: bytes, kind: type[T], code: str = "bad_body") -> T:
 
 
 def _parse_object(data: bytes) -> dict[str, Any]:
-    """Return the object in a body, or raise `ValueError`."""
+    """Parse a JSON object, or raise `ValueError`."""
     text = decode_text(data).strip() or "{}"
     if not isinstance(parse_json(text), dict):
         raise ValueError('has no fields; write it like {"field": "text"}')
     try:
-        # Python's own parser finds the line of a mistake, but it takes more than JSON.
+        # Parse again strictly: Python's parser reports line numbers, but accepts invalid JSON.
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
         raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
 
 
 def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
-    """Return a sentence about the first mistake in a value that does not fit its type."""
+    """Describe the first validation error in a value."""
     kind = describe_type(annotation)
     for choice, _ in list_choices(kind):
         if isinstance(sent, dict) and isinstance(choice, inspect.StructType):
@@ -109,7 +109,7 @@ def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
 
 
 def _find_in_fields(sent: dict[str, Any], struct: type[Any], path: str) -> str:
-    """Return a sentence about the first mistake in an object, or ""."""
+    """Describe the first invalid, unknown or missing field of an object, or return ""."""
     fields = {field.encode_name: field for field in _list_fields(struct)}
     for name, value in sent.items():
         if name not in fields:
@@ -135,7 +135,7 @@ def _shown(value: object) -> str:
 
 
 def _describe(kind: inspect.Type) -> str:
-    """Return the values that a field can have, in words."""
+    """Describe the valid values of a type, for error messages."""
     *others, last = _choices(kind)
     return f"{', '.join(others)} or {last}" if others else last
 

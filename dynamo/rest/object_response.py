@@ -1,9 +1,8 @@
-"""The response to a GET or HEAD of a file: conditions, byte ranges and the bytes.
+"""Builds GET and HEAD responses for a file, with preconditions and byte ranges.
 
-A small file is sent together with the headers. A large one is streamed as fast as the client reads.
-The headers of a stream are held back until the first piece of the file is here. An error until then
-still gets a proper status. After a later error the connection is broken off, so that the client
-does not take a part of the file for the whole.
+Large files are streamed with backpressure. Headers are delayed until the first data is available,
+so early errors get a proper status. A later error aborts the connection, so that the client detects
+the truncation.
 """
 
 from __future__ import annotations
@@ -35,14 +34,13 @@ from dynamo.text.quantities import DAY_S
 UNTYPED = "application/octet-stream"
 
 LOOKS_MAX = 3
-"""Attempts to read a file that is replaced again and again while it is read."""
+"""Maximum read attempts for a file that is being overwritten concurrently."""
 
 _META_PREFIX = b"X-Dynamo-Meta-"
 _WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
-"""Headers that a cache needs to renew its copy (RFC 9110 §15.4.5)."""
+"""Headers to include in a 304 response (RFC 9110 §15.4.5)."""
 _ACCEPTS = (b"Accept-Ranges", b"bytes")
-# Anyone may store an HTML file, and a browser would run its scripts with this node's origin. These
-# headers prevent that.
+# These headers stop browsers from running uploaded HTML's scripts in this node's origin.
 NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
 SANDBOX = (b"Content-Security-Policy", b"sandbox")
 
@@ -50,7 +48,7 @@ Headers = list[tuple[bytes, bytes]]
 
 Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
 ANY_CONTENT = {UNTYPED: Binary, "*/*": Any}
-"""The content of a file, for the description of a route."""
+"""The OpenAPI body type for file content."""
 
 COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that coordinated the request.")}
 NODES: Named = {
@@ -75,7 +73,7 @@ READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
 
 
 def describe_content(more: Named) -> dict[int, Returned]:
-    """Return the answers of `serve_version`, for a route that adds these headers."""
+    """Return the OpenAPI responses of `serve_version`, with the extra headers `more`."""
     headers = {**VERSION_TAG, "Last-Modified": about(str, "The time of the write."), **more}
     covered = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
     whole = "The file, with the Content-Type and the other headers that were stored with it."
@@ -87,9 +85,9 @@ def describe_content(more: Named) -> dict[int, Returned]:
 
 
 class ObjectReplaced(MissingChunks):
-    """A version whose chunks were gone before any of its bytes were sent.
+    """A version's chunks were missing before the response started.
 
-    Mostly a newer write has removed them. The client learns of it only if they stay away.
+    The usual cause is a concurrent overwrite, so the read is retried before this reaches a client.
     """
 
     def __str__(self) -> str:
@@ -102,10 +100,7 @@ class ObjectReplaced(MissingChunks):
 async def serve_despite_replacement(
     answer: Callable[[], Awaitable[Answer | None]],
 ) -> Answer | None:
-    """Return the result of `answer`, which looks up and sends a file.
-
-    If a write replaces the file in between, call `answer` again, `LOOKS_MAX` times in all.
-    """
+    """Call `answer` to look up and send a file, retrying if it is overwritten in between."""
     for _ in range(LOOKS_MAX - 1):
         try:
             return await answer()
@@ -115,7 +110,7 @@ async def serve_despite_replacement(
 
 
 class Presentation(msgspec.Struct, frozen=True, kw_only=True):
-    """The way in which an API shows a version, as far as it differs from the usual one."""
+    """API-specific overrides for a GET or HEAD response."""
 
     etag: str = ""
     """The ETag to send instead of the stored one."""
@@ -124,20 +119,19 @@ class Presentation(msgspec.Struct, frozen=True, kw_only=True):
     """The headers to send instead of those that were stored with the file."""
 
     part: tuple[int, int] | None = None
-    """The first byte to send and the byte behind the last one, if the client asked for a part."""
+    """The half-open byte range of the requested multipart part, if any."""
 
     head_has_ranges: bool = False
-    """True if the answer to a HEAD describes the range that the request asks for."""
+    """True if HEAD honours the Range header."""
 
     customer_key: bytes | None = None
-    """The key to decrypt the file with, if the client keeps it."""
+    """The SSE-C key, if any."""
 
     is_sandboxed: bool = True
-    """True if browsers must not run the scripts of an HTML file. They would run on behalf of other
-    files of the same host."""
+    """True to block scripts in HTML files, which would share an origin with other files."""
 
     status: int = 200
-    """The status for the whole file."""
+    """The HTTP status for a non-range response."""
 
 
 USUAL = Presentation()
@@ -211,8 +205,7 @@ async def stream_body(
             raise ObjectReplaced(error.digests) from error
         raise
     except GeneratorExit:
-        # This coroutine is being discarded, not cancelled. Python does not let it wait any more, so
-        # it cannot close `pieces`, which is discarded as well.
+        # A coroutine that is being closed cannot await, so leave `pieces` to garbage collection.
         dropped = True
         raise
     finally:
@@ -224,10 +217,7 @@ async def stream_body(
 
 
 def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
-    """Return True if the client has this version already.
-
-    Raise `PreconditionFailed` if the client has asked for another version.
-    """
+    """Evaluate read preconditions: return True for 304, or raise `PreconditionFailed`."""
     outcome = evaluate(
         etag,
         modified_s,
@@ -242,7 +232,7 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
 
 
 def _for_caches(version: Version, shown: Headers | None) -> Headers:
-    """Return the stored headers for status 304. `shown` is as `Presentation.stored`."""
+    """Select the stored headers to send with a 304. `shown` overrides the version's own."""
     return [
         (name, value)
         for name, value in (meta_headers(version) if shown is None else shown)
@@ -251,7 +241,7 @@ def _for_caches(version: Version, shown: Headers | None) -> Headers:
 
 
 def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
-    """Return the headers that were stored with a file. The client's own ones get the `prefix`."""
+    """Return a file's stored headers, adding `prefix` to user metadata names."""
     headers = []
     for name, value in version.meta.items():
         if not name.startswith(HTTP_MARK):
@@ -262,7 +252,7 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
 
 
 def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
-    """Return the headers that name the replicas that answered, and the context for a write."""
+    """Return the coordinator, replica and causal context headers of a read."""
     return [
         *node_headers(found.coordinator, found.replicas),
         (b"X-Dynamo-Context", context_token(coordinator, found).encode()),
@@ -271,7 +261,7 @@ def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
 
 @lru_cache(maxsize=1024)
 def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the headers that name the nodes of a coordinator and of the replicas."""
+    """Return the X-Dynamo-Coordinator and X-Dynamo-Replicas headers."""
     return (
         (b"X-Dynamo-Coordinator", header_value(host_of(coordinator))),
         (b"X-Dynamo-Replicas", header_value(", ".join(hosts_of(replicas)))),
@@ -279,9 +269,9 @@ def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[byt
 
 
 def http_date(seconds: int) -> str:
-    """Format seconds since the epoch as the headers of HTTP want it (RFC 9110 §5.6.7).
+    """Format Unix time as an HTTP date (RFC 9110 §5.6.7).
 
-    Each GET needs this, and the functions of Python and Werkzeug take several times as long.
+    This runs on every GET, and is several times faster than Python's or Werkzeug's formatter.
     """
     day, rest = divmod(seconds, DAY_S)
     return f"{_date(day)} {rest // 3600:02}:{rest // 60 % 60:02}:{rest % 60:02} GMT"
@@ -293,10 +283,7 @@ def _date(day: int) -> str:
 
 
 def header_value(text: str) -> bytes:
-    """Return text as the value of a header.
-
-    Line ends and NUL become spaces, so that no stored text can add headers of its own.
-    """
+    """Encode a header value, replacing CR, LF and NUL with spaces to prevent header injection."""
     if text.isprintable():
         return text.encode()
     return text.encode().translate(_LINE_ENDS)

@@ -1,8 +1,7 @@
-"""Query parameters, and the request headers that identify a retry.
+"""Parses query parameters and idempotency keys.
 
-No parameter is ignored. If one is unknown, repeated or invalid, the client gets the error
-`bad_parameter`. Otherwise a client that misspells `?w=3` would believe in a quorum that does not
-hold.
+Unknown, repeated or invalid parameters raise `bad_parameter`, so that a misspelled `?w=3` cannot
+silently weaken a quorum.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ FileName = Annotated[
 ]
 Copies = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 Moment = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
-"""A time in an answer, as `timestamp` writes it."""
+"""An RFC 3339 timestamp in a response."""
 
 NO_PARAMETERS: Named = {}
 READ_OPTIONS: Named = {
@@ -93,7 +92,7 @@ _S3_OPTION = re.compile("x-amz-(acl|grant|server-side|object-lock|copy|if-|taggi
 """Matches S3 headers that a presigned URL can have in its query, and that `/v1` would ignore."""
 _NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
 SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
-"""Seconds as programs print them, also `0.30000000000000004` and `1e-05`."""
+"""Matches a duration in seconds, including float output such as `1e-05`."""
 
 
 def read_pairs(encoded: bytes, code: str) -> Parameters:
@@ -107,7 +106,7 @@ def read_pairs(encoded: bytes, code: str) -> Parameters:
 
 
 def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
-    """Return the query parameters by name. Refuse those that are not in `allowed`."""
+    """Return the query parameters by name, rejecting any that are not in `allowed`."""
     query = request.head.query
     if not query:
         return {}
@@ -119,21 +118,21 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
         except UnicodeDecodeError:
             raise _bad("The query is not valid UTF-8.") from None
         if is_link and name.startswith("X-Amz-") and not _S3_OPTION.match(name):
-            continue  # The signature of a presigned link, which is checked before.
+            continue  # Part of a presigned URL's signature, which was already verified.
         if name not in allowed:
             known = ", ".join(sorted(allowed)) or "none"
             raise _bad(f"There is no parameter {name!r} here. The parameters are: {known}.")
         if name in given:
             raise _bad(f"The parameter {name!r} is given twice.")
         if "\0" in value:
-            # With it, a prefix would list what the store keeps beside the files.
+            # A NUL in a prefix would expose internal records.
             raise _bad(f"The parameter {name!r} must not contain a NUL character.")
         given[name] = value
     return given
 
 
 def read_options(given: Mapping[str, str]) -> RequestOptions:
-    """Return the options for the quorum that the query parameters `given` ask for."""
+    """Parse the `n`, `r`, `w`, `quorum` and `timeout` parameters."""
     if not given:
         return _DEFAULTS
     return RequestOptions(
@@ -146,18 +145,17 @@ def read_options(given: Mapping[str, str]) -> RequestOptions:
 
 
 def read_count(name: str, text: str, most: int) -> int:
-    """Return `text` as a whole number from 1 to `most`. `name` is that of the parameter."""
+    """Parse the parameter `name` as an integer from 1 to `most`."""
     if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= most:
         raise _bad(f"{name} must be a whole number from 1 to {most}.")
     return int(text)
 
 
 def read_attempt(request: Request) -> Attempt | None:
-    """Return the id that all attempts of this request share, or None if the client sends none.
+    """Return the request's idempotency key and retry status, or None if it has no key.
 
-    The client chooses any text for one request, and sends it as `Idempotency-Key` with each retry
-    (draft-ietf-httpapi-idempotency-key-header). The AWS SDKs send `amz-sdk-invocation-id` instead,
-    and number the attempts in `amz-sdk-request`.
+    The key comes from `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header) or from the AWS
+    SDKs' `amz-sdk-invocation-id`. The SDKs number their attempts in `amz-sdk-request`.
     """
     fields = request.head.fields
     first = is_retry = False

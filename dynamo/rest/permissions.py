@@ -1,11 +1,11 @@
-"""The rights of a request's client, as the handlers for buckets and files ask for them.
+"""The permission checks available to bucket and file handlers.
 
-An action is "see", "read", "list", "write" or "configure". Where the policy of a bucket tells finer
-ones apart, it is the name that S3 has for it, such as "DeleteObject". A route may also need:
+An action is "see", "read", "list", "write", "configure", or an S3 action such as "DeleteObject". A
+route may also require:
 
-    "see bucket"    a right in the bucket, whichever it is
-    "make bucket"   the right to make buckets, or to configure this one if it exists
-    "own bucket"    the right to change the grants in the bucket
+    "see bucket"    any permission in the bucket
+    "make bucket"   permission to create buckets, or to configure this one if it exists
+    "own bucket"    permission to change the bucket's grants
 
 The admin may configure all buckets, but may not read or write files.
 """
@@ -21,43 +21,41 @@ from dynamo.kernel.model.record import Version
 
 
 class ClientRights(Identity):
-    """The rights of a client who may do everything.
+    """Permission checks that allow everything.
 
-    A gate sets `request.access` to a subclass that refuses, such as
-    `dynamo.features.access.gate.LimitedAccess`. The methods `require…` then raise `AccessDenied`.
+    Access control sets `request.access` to a subclass whose `require…` methods raise `AccessDenied`
+    (`dynamo.features.access.gate.LimitedAccess`).
     """
 
     def author(self) -> str:
-        """Return the client as the author of a version, "" if nobody has asked who it is."""
+        """Return the client's identity to record in a version, or "" if access is open."""
         return ""
 
     def require(self, action: str, bucket: str, key: str = "") -> None:
-        """Require the right to do something with a bucket, or with the file `key`."""
+        """Require permission for `action` on a bucket, or on the file `key`."""
 
     async def look_and_require(self, action: str, bucket: str, key: str = "") -> None:
-        """Do as `require`, for names that are not in the path, and so were not seen by the gate.
+        """Like `require`, but first fetch the bucket and the file's owner if needed.
 
-        This node may have to learn of the bucket first, and of who owns the file.
+        Use this for names in the body, which the authorization hook has not seen.
         """
 
     def require_making(self, bucket: str) -> None:
-        """Require the right to make this bucket, or to set its properties."""
+        """Require permission to create this bucket, or to configure it if it exists."""
 
     def owner_of_new_bucket(self) -> str:
         """Return the key that owns a bucket which this client creates, "" for none."""
         return self.key_id
 
     def require_stored(self, bucket: str, key: str, version: Version) -> None:
-        """Require the right to read this version. It may belong to another user than its bucket."""
+        """Require permission to read a version, taking its own ACL and tags into account."""
 
     def require_old(self, bucket: str, key: str, version: Version | None) -> None:
-        """Require the right to read an old version, or to learn that there is no such version."""
+        """Require permission to read a version by ID, or to learn that it does not exist."""
 
     def guard_of(self, bucket: str, key: str) -> Guard | None:
-        """Return the condition that a change of a file must have, if there is one.
-
-        A guest may change a file only as long as no file of somebody else is there.
-        """
+        """Return the precondition, if any, that stops a write from replacing another user's
+        file."""
         return None
 
     def sees(self, bucket: Bucket) -> bool:
@@ -65,7 +63,7 @@ class ClientRights(Identity):
         return True
 
     def can_store(self) -> bool:
-        """Return True if the client may store files in some bucket, without asking its policy."""
+        """Return True if the client may write to any bucket, disregarding bucket policies."""
         return True
 
 
@@ -73,5 +71,4 @@ _EVERYTHING = ClientRights()
 
 
 def rights_of(request: Request) -> ClientRights:
-    """Return the rights of a request's client."""
     return _EVERYTHING if request.access is EVERYBODY else cast("ClientRights", request.access)

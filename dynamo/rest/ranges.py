@@ -15,7 +15,7 @@ from dynamo.errors import CallersFault
 
 _SINGLE = re.compile(r"bytes=[ \t]*(\d*)-(\d*)[ \t]*", re.ASCII | re.IGNORECASE)
 _DIGITS_MAX = 18
-"""A number with more digits is beyond any file's size. To convert a very long one would be slow."""
+"""Longer numbers exceed any file size, and would be slow to parse."""
 
 
 class RangeNotSatisfiable(CallersFault):
@@ -31,10 +31,9 @@ class RangeNotSatisfiable(CallersFault):
 
 
 def parse_range(header: str, size: int) -> tuple[int, int] | None:
-    """Return the first byte of the range in `header` and the byte behind its last one.
+    """Parse a Range header into a half-open byte range, or None for the whole file.
 
-    Return None if the whole file is to be sent. Raise `RangeNotSatisfiable` if the range has no
-    byte of the file.
+    Raise `RangeNotSatisfiable` if the range is outside the file.
     """
     found = _SINGLE.fullmatch(header)
     if found is None:
@@ -52,10 +51,9 @@ def parse_range(header: str, size: int) -> tuple[int, int] | None:
 
 
 def applies(if_range: str | None, etag: str) -> bool:
-    """Return True if `If-Range` allows a range to be sent (§13.1.5).
+    """Return True if `If-Range` is absent or matches the ETag (RFC 9110 §13.1.5).
 
-    It must have the file's ETag. Otherwise the client may have bytes of another version, and needs
-    the whole file. A date proves nothing, because a file can change twice in a second (§8.8.2.2).
+    Dates never match, because a file can change twice in a second (§8.8.2.2).
     """
     return if_range is None or if_range == etag
 

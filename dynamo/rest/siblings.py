@@ -64,7 +64,6 @@ class LinkedSibling(SiblingJson):
 
 
 def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
-    """Describe the siblings of a file."""
     names = short_names(version.actor for version in versions)
     return [
         SiblingJson(
@@ -80,7 +79,6 @@ def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
 
 
 def link_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[LinkedSibling]:
-    """Describe the siblings of a file, each with its URL."""
     path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}?version="
     return [
         LinkedSibling(**msgspec.structs.asdict(each), url=path + quote(each.id, safe=""))

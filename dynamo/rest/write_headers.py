@@ -1,17 +1,14 @@
-"""The headers of a write. Each header that concerns the file is stored, checked or refused.
+"""Decides which headers of a write, or of a form part, are stored, verified or rejected.
 
     stored, and returned by a GET    Content-Type, Content-Encoding, Content-Language,
                                      Content-Disposition, Cache-Control, Expires, X-Dynamo-Meta-*
-    checked against the body         Content-MD5, X-Dynamo-SHA256, Content-Digest, Repr-Digest,
+    verified against the body        Content-MD5, X-Dynamo-SHA256, Content-Digest, Repr-Digest,
                                      Digest, X-Amz-Content-SHA256, X-Amz-Checksum-SHA256
-    checked against the file         If-Match, If-None-Match
-    refused                          other conditions, parts of a file, any other Content-* and
-                                     X-Dynamo-*, and what other stores offer: copying, access
-                                     lists, expiry, …
+    preconditions                    If-Match, If-None-Match
+    rejected                         other preconditions, other Content-* and X-Dynamo-*, and other
+                                     stores' headers for copying, ACLs, expiry and so on
 
-All other headers are ignored, because they concern the connection, the client or the response.
-So are the headers that only describe the answer to a GET.
-The headers of a part of a form follow the same rules.
+All other headers concern the connection, the client or a response, and are ignored.
 """
 
 from __future__ import annotations
@@ -32,7 +29,6 @@ from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.runtime.worker_threads import Run
 
 Fields = Mapping[bytes, bytes]
-"""Header values by lower-case name."""
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
@@ -44,7 +40,7 @@ STORED = {
     b"content-encoding": b"Content-Encoding",
     b"content-language": b"Content-Language",
 }
-"""Headers of HTTP that are stored with a file. Content-Type is stored apart."""
+"""Standard headers stored with a file. Content-Type has its own field."""
 
 CONTENT_ENCODING = ":content-encoding"
 
@@ -52,7 +48,7 @@ _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
 request (RFC 9110 §8.7), and Content-ID only the part of a form."""
 _OBSOLETE = frozenset((b"content-version", b"content-script-type", b"content-style-type"))
-"""Headers that HTTP has dropped. They say nothing about the bytes of a file."""
+"""Obsolete HTTP headers that are safe to ignore."""
 _ANSWERED = frozenset(
     (
         b"content-security-policy",
@@ -62,7 +58,7 @@ _ANSWERED = frozenset(
         b"x-dynamo-version",
     )
 )
-"""Headers that describe the answer to a GET. Programs that copy files send back what they got."""
+"""Response headers, ignored because copy tools echo them in uploads."""
 _PLAIN_TRANSFER = (b"binary", b"8bit", b"7bit")
 
 _CHECKED = frozenset(
@@ -78,13 +74,13 @@ _CHECKED = frozenset(
     )
 )
 FILE = frozenset((*STORED, *_CHECKED, META_PREFIX))
-"""Headers that have an effect on a file that is part of a form."""
+"""Headers supported on the file part of a form."""
 CONTEXT = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
-"""Headers that have an effect on the DELETE of a file."""
+"""Headers supported when deleting a file."""
 PUT = FILE | CONTEXT
-"""Headers that have an effect on the PUT of a file."""
+"""Headers supported on the PUT of a file."""
 FORM = frozenset((META_PREFIX,))
-"""Headers that have an effect on a request whose form contains the file."""
+"""Request headers supported on a form upload."""
 NOTHING: frozenset[bytes] = frozenset()
 
 CONTEXT_HEADERS: Named = {
@@ -94,7 +90,7 @@ CONTEXT_HEADERS: Named = {
     "If-Match": about(str, "Only if the file has one of these ETags in quotes. `*`: if it exists."),
     "If-None-Match": about(str, "Only if the file has none of these ETags. `*`: if it is missing."),
 }
-"""`CONTEXT`, for the description of a route."""
+"""OpenAPI descriptions of the `CONTEXT` headers."""
 FILE_HEADERS: Named = {
     **{name.decode(): about(str, "Stored, and returned by a GET.") for name in STORED.values()},
     "Content-MD5": about(str, "The MD5 that the body must have, in base64."),
@@ -103,7 +99,7 @@ FILE_HEADERS: Named = {
     ),
     "Content-Digest": about(str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."),
 }
-"""The usual ones of `FILE`, for the description of a route."""
+"""OpenAPI descriptions of the common `FILE` headers."""
 
 _DEMAND = re.compile(
     rb"content-|(repr-)?digest\Z|x-dynamo-|x-(http-)?method|x-copy-from|x-delete-(at|after)|x-object-meta-"
@@ -111,17 +107,17 @@ _DEMAND = re.compile(
     rb"|checksum-|metadata|mfa|write-offset|trailer|hash)"
     rb"|x-minio-|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
 )
-"""Matches headers that ask for something. If they have no effect here, the request is refused."""
+"""Matches headers that change a write's meaning, and must be rejected if unsupported."""
 
 _NOT_IN_NAMES = re.compile(rb"[:\x00-\x1f]")
-"""With a colon, a client could write metadata of this store, such as the author."""
+"""A colon would let clients forge internal metadata, such as the author."""
 
 
 def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
-    """Refuse a write with a header that asks for something this node would not do.
+    """Reject a write with a significant header that is not in the supported set `heeded`.
 
-    `heeded` has the headers that do have an effect on this request. To ignore the others is not
-    safe. An ignored condition loses data, and an ignored Content-Encoding makes a file unreadable.
+    An ignored precondition could lose data, and an ignored Content-Encoding makes a file
+    unreadable.
     """
     refuse_conditional_write(fields, heeded)
     for name in _demands(tuple(fields)):
@@ -140,13 +136,13 @@ def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
 
 @lru_cache(maxsize=100)  # A client sends the same headers with all of its writes.
 def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """Return those of the headers that ask for something."""
+    """Return the header names that cannot safely be ignored."""
     harmless = _CONTENT | _OBSOLETE | _ANSWERED
     return tuple(name for name in names if _DEMAND.match(name) and name not in harmless)
 
 
 def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
-    """Raise the error for a header that has no effect here, unless it is harmless after all."""
+    """Reject an unsupported header, unless it is allowed metadata or a no-op encoding."""
     if META_PREFIX in heeded and name.startswith(META_PREFIX):
         return
     if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
@@ -188,11 +184,7 @@ def read_stored(fields: Fields) -> dict[str, str]:
 
 
 async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
-    """Read the whole body of a request that stores no file.
-
-    Raise `TooLarge` if it has more than `limit` bytes, and `BadRequest` if it is not the body that
-    the client has signed.
-    """
+    """Read a small body into memory, and verify its signed hash. Raise `TooLarge` above `limit`."""
     return await read_all(check_signed(request.body, request.head.fields), limit, what)
 
 
@@ -218,16 +210,15 @@ def read_text(value: bytes) -> str:
 def read_meta(
     fields: Mapping[bytes, bytes], prefix: bytes, decode: Callable[[bytes], str]
 ) -> tuple[dict[str, str], int]:
-    """Return the headers to store with a file, and the bytes of the client's own metadata.
+    """Return the headers to store with a file, and the size of the user metadata in bytes.
 
-    The names of the client's own headers begin with `prefix`, which does not count. `decode` turns
-    a value into text.
+    User metadata headers begin with `prefix`, which is not counted.
     """
     meta: dict[str, str] = {}
     own_bytes = 0
     for name, value in fields.items():
         if name.startswith(prefix):
-            if _NOT_IN_NAMES.search(name):  # Forms and links can have what headers cannot.
+            if _NOT_IN_NAMES.search(name):  # Possible in forms and presigned URLs.
                 raise BadRequest(
                     "bad_header", "A metadata name contains a colon or a control character."
                 )

@@ -1,20 +1,21 @@
-"""Access control: who a client is, and which requests it may make.
+"""Authentication and authorization: access keys, grants, ACLs and policies.
 
-It plugs in as the gate in front of the routes (`dynamo.http.gate`), and with routes of its own.
-Keys and rights are entries of the kernel's table of buckets.
+The feature supplies the authorization hook that runs before each route (`dynamo.http.gate`). Keys
+and grants are stored in the kernel's replicated bucket table.
 
-    service                 builds all of this for a node
-    gate                    decides for each request, by the right that stands at its route
-    credentials             finds out who the client is
-    permissions             the questions that handlers can ask about their client
-    condition_values        the facts about a request that bucket policies compare
-    key_limits              the share of connections and memory that one key may use
-    keys, keys_api          keys, their rights, the admin token, and links
-    policies_api            sets, checks and imports identity policies
-    imported_keys           merges a key from MinIO with local changes
-    access_api              `/v1/access`
-    setup                   the first key and the admin token of a cluster
-    openapi                 the credentials in `/openapi.json`
-    rules/                  signatures, rights, ACLs and policies, without I/O
-    commands/               `dynamo key`, `dynamo token` and `dynamo link`
+    service           assembles these parts for a node
+    credentials       authenticates a request
+    gate              checks the permission that a route declares
+    permissions       the permission checks available to handlers
+    condition_values  the values of policy condition keys
+    key_limits        per-key limits on connections and memory
+    keys, keys_api    manage keys, grants, the admin token and presigned URLs
+    policies_api      sets, checks and imports identity policies
+    imported_keys     merges a key from MinIO with local changes
+    access_api        `/v1/access`
+    setup             creates a cluster's first key and admin token
+    token_delivery    sends a new admin token to all members (`messages`)
+    openapi           the security schemes in `/openapi.json`
+    rules/            signatures, grants, ACLs and policies, without I/O
+    commands/         `dynamo key`, `dynamo token` and `dynamo link`
 """

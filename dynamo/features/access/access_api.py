@@ -1,4 +1,4 @@
-"""The rights of a client, for pages that ask people to log in, and the nodes that it can ask."""
+"""`/v1/access`: reports the client's identity, and node addresses for failover."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
 NODES_MAX = 16
-"""Addresses of nodes in an answer. A client needs only some, in case that its node goes down."""
+"""Maximum node addresses per response. A few are enough for client failover."""
 
 
 class _Access(msgspec.Struct):
@@ -41,15 +41,12 @@ class _Access(msgspec.Struct):
 
 @attrs.define(eq=False)
 class AccessApi:
-    """The route `/v1/access`."""
-
     keys: KeysApi
     s3: str | None
-    """The address for clients that speak S3, None if this node does not serve them."""
 
     cluster: str
     nodes: Callable[[], Iterable[str]]
-    """Returns the addresses for clients of the nodes that are up, this node first."""
+    """Returns the API addresses of live nodes, this node first."""
 
     app = ApiRoutes()
 

@@ -1,4 +1,4 @@
-"""The facts about a request that conditions of bucket policies compare."""
+"""Resolves policy condition keys, such as `aws:SourceIp`, for a request."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _HEADERS = {
     "s3:object-lock-retain-until-date": b"x-amz-object-lock-retain-until-date",
     "s3:object-lock-legal-hold": b"x-amz-object-lock-legal-hold",
 }
-"""Condition keys that ask for a header of another name."""
+"""Condition keys whose value comes from a header with a different name."""
 
 _PARAMETERS = {
     "s3:prefix": b"prefix",
@@ -37,19 +37,20 @@ _PARAMETERS = {
     "s3:max-keys": b"max-keys",
     "s3:versionid": b"versionId",
 }
-"""Condition keys that ask for a parameter of the query."""
+"""Condition keys whose value comes from a query parameter."""
 
 MAKES_NO_OBJECT = b":makes-no-object"
-"""Marks the beginning and the parts of an upload for `show_to_policy`. No header has this name."""
+"""Pseudo-header that sets `s3:ObjectCreationOperation` to false, for multipart initiation and
+parts."""
 
 _DAY_S = 24 * 3600
 _EXISTING_TAG, _REQUEST_TAG = KEYS_OF_TAGS
 
 
 def show_to_policy(request: Request, headers: Mapping[bytes, bytes | None]) -> None:
-    """Let a policy judge a request as if it had these headers, and lacked those with None.
+    """Override request headers for policy evaluation. A value of None removes the header.
 
-    This is for values that a request has in its body, or that an earlier request has sent.
+    This exposes values from the body, or from an earlier request, to policy conditions.
     """
     shown = {**request.head.fields, **headers}
     request.head.fields = {name: value for name, value in shown.items() if value is not None}
@@ -57,24 +58,21 @@ def show_to_policy(request: Request, headers: Mapping[bytes, bytes | None]) -> N
 
 @attrs.define(eq=False)
 class ConditionValues:
-    """The values of one request. An instance is a function from a condition key to its values."""
+    """Callable that maps a lowercase condition key to its values for one request."""
 
     request: Request
     client: Principal
     now: float
-    """The present time in seconds since the epoch."""
 
     existing_tags: Mapping[str, str] = attrs.field(factory=dict)
-    """The tags of the stored object that the request is about."""
 
     bucket_owner: str = ""
     """Id of the access key that owns the bucket, "" if nobody owns it."""
 
     prefix: str | None = None
-    """The value of `s3:prefix`, None if the query has it."""
+    """Overrides `s3:prefix`. If None, the query parameter is used."""
 
     def __call__(self, key: str) -> Iterable[str]:
-        """Return the values for a condition key in small letters."""
         if key.startswith(_EXISTING_TAG):
             return _one(self.existing_tags.get(key.removeprefix(_EXISTING_TAG)))
         if key.startswith(_REQUEST_TAG):
@@ -94,7 +92,7 @@ class ConditionValues:
         return _one(self._fact(key))
 
     def _fact(self, key: str) -> str | None:
-        """Return a fact that no single header or parameter has."""
+        """Resolve a condition key about the connection, the principal or the signature."""
         if key == "aws:sourceip":
             return getattr(self.request.transport.getPeer(), "host", None)
         if key == "aws:securetransport":
@@ -113,7 +111,7 @@ class ConditionValues:
         return None
 
     def _retention_days(self) -> str | None:
-        """Return the days of the retention that the request sets. A day that has begun counts."""
+        """Return the requested object lock retention in days, rounded up."""
         text = self._header(_HEADERS["s3:object-lock-retain-until-date"]) or ""
         try:
             return str(math.ceil((read_seconds(text.strip()) - self.now) / _DAY_S))
@@ -130,9 +128,9 @@ class ConditionValues:
 
     @cached_property
     def _requested_tags(self) -> dict[str, str]:
-        """The tags of an upload. There are none if it has too many, because it is refused later.
+        """The tags in `x-amz-tagging`, or none if there are too many.
 
-        To compare them all with a policy would take seconds.
+        Such an upload is rejected later, and evaluating all its tags could take seconds.
         """
         text = self._header(b"x-amz-tagging") or ""
         if sum(map(bool, text.split("&"))) > OBJECT_TAGS_MAX:

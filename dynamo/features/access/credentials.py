@@ -1,13 +1,12 @@
-"""Reads from a request who the client is.
+"""Authenticates requests.
 
-    Authorization: AWS4-HMAC-SHA256 …    a signature with an access key, also in the query of a link
-    Authorization: AWS ID:…              an older form of signature, only on the S3 port
+    Authorization: AWS4-HMAC-SHA256 …    SigV4, also accepted as a presigned URL
+    Authorization: AWS ID:…              SigV2, only on the S3 port
     Authorization: Bearer ID.SECRET      an access key
-    Authorization: Bearer TOKEN          the admin token, or the token for metrics
-    Authorization: Basic …               an access key as user name and password, for browsers
+    Authorization: Bearer TOKEN          the admin token or the metrics token
+    Authorization: Basic …               an access key, for browsers
 
-A signature never shows the secret. The other forms do, so they are only accepted over TLS, or from
-this machine.
+Bearer and Basic transmit the secret, so they require TLS or a local client.
 """
 
 from __future__ import annotations
@@ -36,28 +35,27 @@ from dynamo.text.credentials import find_mistake
 from dynamo.text.keys import ID_BYTES_MAX, decode_credential
 
 PARAMETERS_MAX = 64
-"""Parameters that a request may have in its query."""
+"""Maximum number of query parameters."""
 
 
 class Principal(msgspec.Struct, frozen=True):
-    """The client of a request, as far as it has proved who it is."""
+    """The authenticated identity of a client."""
 
     kind: Literal["nobody", "key", "admin", "metrics"]
     key_id: str | None = None
-    """The access key, for the kind "key"."""
 
     signature: ClientSignature | OldSignature | None = None
-    """The signature by which the client has proved its key, if it did so."""
+    """The verified signature, if the request was signed."""
 
     secret: str = ""
-    """The secret that the client has proved. A key has two for a while after its rotation."""
+    """The secret used to authenticate. A key has two valid secrets during a rotation overlap."""
 
     def __repr__(self) -> str:
         return f"Principal({self.kind!r}, {self.key_id!r})"
 
 
 class WrongSignature(AccessDenied):
-    """A signature that is not that of the request as it has arrived."""
+    """The signature does not match the request as received."""
 
     def __init__(self, signature: ClientSignature | OldSignature, line: RequestLine) -> None:
         changed = "the path or a header"
@@ -74,7 +72,7 @@ class WrongSignature(AccessDenied):
         )
         texts = signature.describe(line).items()
         self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
-        """Return what this node has signed for the comparison, under the names of AWS."""
+        """The server's StringToSign and CanonicalRequest, for the error response."""
 
 
 NOBODY = Principal("nobody")
@@ -93,20 +91,17 @@ class Credentials:
 
     metrics_token: str | None = None
     requires_tls: bool = False
-    """True if only clients on this machine may do without TLS."""
+    """True if remote clients must use TLS."""
 
     trusts_network: bool = False
-    """True if all clients may do without TLS, also if they send a secret."""
+    """True if secrets are accepted over plain HTTP from any client."""
 
     def identify(self, request: Request, host_bucket: str | None = None) -> Principal:
-        """Return the client of a request.
+        """Authenticate a request. Raise `AccessDenied` if its credential is invalid.
 
-        On the S3 port, `host_bucket` is the bucket that the Host header names, "" for none. Only
-        there the older signatures count. They do not cover the port, and the same path means
-        something else on the API port.
-
-        Raise `AccessDenied` if the request names a key or a token that is wrong, and `BadRequest`
-        if it has so many parameters that it would take long to check its signature and its rights.
+        `host_bucket` is None on the API port. On the S3 port it is the virtual-hosted bucket, or
+        "". SigV2 is accepted only there: it does not sign the port, and paths mean something else
+        on the API port. Too many query parameters raise `BadRequest`, to bound the CPU cost.
         """
         if request.head.query.count(b"&") >= PARAMETERS_MAX:
             raise BadRequest("bad_parameter", f"There are more than {PARAMETERS_MAX} parameters.")
@@ -144,9 +139,9 @@ class Credentials:
         )
 
     def require_kept(self, client: Principal, request: Request) -> None:
-        """Raise `AccessDenied` if the key or the admin token of a client is gone by now.
+        """Raise `AccessDenied` if the client's key or token was revoked during the request.
 
-        It does not matter if the key or the signature has expired since the request began.
+        Expiry during the request is ignored.
         """
         if client.key_id is not None:
             if client.secret not in self.keys.secrets_of(client.key_id, 0):
@@ -155,10 +150,9 @@ class Credentials:
             self.identify(request)
 
     def check(self, key_id: str, make_signature: Callable[[str], bytes], given: bytes) -> Principal:
-        """Return the client that has made the signature `given` with a key's secret.
+        """Authenticate a POST policy signature, or raise `AccessDenied`.
 
-        `make_signature` makes it with a secret. Raise `AccessDenied` if the key does not exist, or
-        if the signature is another one.
+        `make_signature` computes the expected signature from a secret.
         """
         for secret in self.keys.secrets_of(key_id, self.wall_clock()):
             if hmac.compare_digest(make_signature(secret), given):
@@ -169,7 +163,7 @@ class Credentials:
         )
 
     def frame_signer(self, client: Principal) -> FrameSigner | None:
-        """Return what checks the signatures inside the body of a signed request."""
+        """Return the verifier for aws-chunked signatures, or None without SigV4."""
         signed = client.signature
         if not isinstance(signed, ClientSignature):
             return None
@@ -186,7 +180,7 @@ class Credentials:
             return self._by_key(first, secret)
         if mistake := find_mistake(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
-        if dot:  # The tokens that a cluster makes have none.
+        if dot:  # Generated tokens contain no dot.
             why = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
             raise AccessDenied("wrong_token", why)
         raise AccessDenied("wrong_token", "The token is wrong.")
@@ -208,9 +202,9 @@ class Credentials:
         return METRICS if _equal(token, self.metrics_token) else None
 
     def _find_key(self, text: str, mark: str) -> Principal | None:
-        """Return the client whose id and secret stand in a text, or None if it names no key.
+        """Authenticate an ID and a secret joined by `mark`, which both may also contain.
 
-        Both may contain the `mark` that parts them. Raise `AccessDenied` for a wrong secret.
+        Return None if no key has the ID. Raise `AccessDenied` if the secret is wrong.
         """
         refusal = None
         for key_id, secret in _readings(text, mark):
@@ -230,7 +224,7 @@ class Credentials:
 
 
 def _readings(text: str, mark: str) -> Iterator[tuple[str, str]]:
-    """Yield each id and secret that a text may stand for. In an id, %2E may stand for a dot."""
+    """Yield every possible split into (ID, secret). An ID may escape dots as %2E."""
     at = 0
     while (at := text.find(mark, at + 1, 3 * ID_BYTES_MAX + 1)) > 0:
         for key_id in dict.fromkeys((text[:at], text[:at].replace("%2E", "."))):
@@ -242,7 +236,7 @@ def _wrong_secret(key_id: str) -> AccessDenied:
 
 
 def _require_privacy(request: Request) -> None:
-    """Refuse a secret that others on the network could have read."""
+    """Reject a credential that crossed the network unencrypted."""
     if request.is_private():
         return
     raise AccessDenied(

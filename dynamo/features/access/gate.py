@@ -1,4 +1,4 @@
-"""Decides for each request whether its client may make it."""
+"""The authorization hook, which checks each request against its client's permissions."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 AN_ACCESS_KEY = "an access key"
 
 LOOK_AGAIN_S = 0.2
-"""Seconds after which a slow upload looks again if its key has the file of somebody else."""
+"""Interval at which a slow upload rechecks whether another user now owns the target file."""
 
 _ASK_FOR_PASSWORD = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
 
@@ -64,27 +64,23 @@ _S3_NAMES: dict[str, str] = {
     "write": "PutObject",
     "configure": "PutBucketPolicy",
 }
-"""The name by which a bucket policy knows each action. So a policy holds on all ports."""
+"""Maps REST actions to S3 actions, so that policies apply on every port."""
 
 
 @attrs.define(eq=False)
 class AccessGate:
-    """The access control of a node's ports for clients, for `access: keys`.
-
-    It is a `dynamo.http.gate.Gate`. The S3 port calls `identify` instead.
-    """
+    """Implements `dynamo.http.gate.Gate` for `access: keys`. The S3 port calls `identify`."""
 
     credentials: Credentials
     buckets: BucketTable
     view: ClusterView
     key_share: float
-    """The part of the connections and of the memory that the clients of one key may use."""
+    """Fraction of the node's connections and memory that one access key may use."""
 
     coordinator: Coordinator
 
     @property
     def table(self) -> AccessTable:
-        """The keys and rights that this node knows."""
         return self.credentials.keys.table
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
@@ -104,17 +100,16 @@ class AccessGate:
         return rest
 
     def _known_client(self, request: Request) -> Principal:
-        """Return the client of a request, and `NOBODY` also if its credential is wrong."""
+        """Authenticate a request, treating an invalid credential as anonymous."""
         try:
             return self.credentials.identify(request)
         except DynamoError:
             return NOBODY
 
     async def identify(self, request: Request, host_bucket: str, s3_action: str) -> None:
-        """Set the rights of a client of the S3 port.
+        """Authenticate an S3 request and set `request.access`, or raise `AccessDenied`.
 
-        `host_bucket` is the bucket that the Host header names, and `s3_action` is what the request
-        is about. Raise `AccessDenied` if the client's credential is wrong.
+        `host_bucket` is the bucket in a virtual-hosted-style request.
         """
         if self.view.was_away():
             await self.view.catch_up()
@@ -122,7 +117,7 @@ class AccessGate:
         access_of(request).require_usable_key()
 
     def _identify(self, request: Request, host_bucket: str | None, s3_action: str) -> Principal:
-        """Return the client, and set its rights. One that is refused has those of nobody."""
+        """Authenticate a request and set `request.access`, which is anonymous on failure."""
         admitted = NOBODY
         try:
             client = self.credentials.identify(request, host_bucket)
@@ -134,7 +129,6 @@ class AccessGate:
         return admitted
 
     async def find_file(self, bucket: str, key: str) -> Sequence[Version]:
-        """Return the present versions of a file."""
         found = await self.coordinator.get(bucket, key, options=STRICT)
         return found.record.siblings()
 
@@ -149,18 +143,18 @@ class AccessGate:
     async def _check_again(
         self, bucket: str, request: Request, arguments: Mapping[str, str]
     ) -> None:
-        """Check a request again if other nodes know its bucket, and this one may have missed it."""
+        """Fetch a locally unknown bucket from other nodes, and authorize the request again."""
         with suppress(NoSuchBucket):
             await self.credentials.keys.buckets.find(bucket)
             if (rest := self._check_now(request, arguments)) is not None:
                 await rest
 
     def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        """Check a request by what this node knows. The result is as that of `check`."""
+        """Authorize a request from local state. Return an awaitable if a read is still needed."""
         try:
             return self._check(self._identify(request, None, ""), request, arguments)
         except AccessDenied as denied:
-            # Only after status 401 does a browser ask its user for another name and password.
+            # Browsers prompt for new credentials only after status 401.
             if denied.code != "access_denied" and request.description.is_for_browsers:
                 denied.http_status, denied.http_headers = 401, (_ASK_FOR_PASSWORD,)
             raise
@@ -200,30 +194,30 @@ class AccessGate:
 
 
 class LimitedAccess(RequestAccess):
-    """The rights of a request's client."""
+    """Permission checks for one request, on a node that requires access keys."""
 
     is_limited = True
 
     _free_keys: frozenset[tuple[str, str]] = frozenset()
-    """The buckets and keys under which `look_at_file` has found no file of somebody else."""
+    """(bucket, key) pairs that `look_at_file` found to be absent or owned by this client."""
 
     _guards: Mapping[tuple[str, str], Guard] = {}
-    """The conditions that a change must have, by bucket and key, if `require` has allowed it only
-    because no file of somebody else was there."""
+    """Write preconditions by (bucket, key), which stop the client from replacing another user's
+    file."""
 
     def __init__(
         self, gate: AccessGate, client: Principal, request: Request, s3_action: str = ""
     ) -> None:
-        """`s3_action` is the action that a request to the S3 port is about."""
+        """`s3_action` is the action of the S3 operation, or "" on the API port."""
         self._gate, self._client = gate, client
-        # A circle with the request would keep its body until the next garbage collection.
+        # A reference cycle would keep the request body alive until garbage collection.
         self._owner = weakref.ref(request)
         self._s3_action, self.kind = s3_action, client.kind
         self.key_id = client.key_id or ""
         self._had_policy = self.has_policy
         self.is_provisional = request.body.is_arriving
         self._granted: list[tuple[str, str, str, StoredRights | None, float]] = []
-        """The rights that `confirm` asks for again, each with the time at which it was allowed."""
+        """Permissions already granted, with their times, for `confirm` to recheck."""
 
     @property
     def secret(self) -> str:
@@ -331,8 +325,7 @@ class LimitedAccess(RequestAccess):
         now: float,
         is_key_free: bool = False,
     ) -> bool:
-        """Return True if the client may do this. `now` is the time for the conditions of a policy,
-        in seconds since the epoch."""
+        """Authorize an action. `now` is the Unix time used in policy conditions."""
         if self._had_policy and self.key_id not in self._gate.table.keys:
             return False  # A revocation during the request must not lift the key's Deny.
         if action == "DeleteBucket" and not self._s3_action:
@@ -350,10 +343,10 @@ class LimitedAccess(RequestAccess):
         stored: StoredRights | None = None,
         now: float | None = None,
     ) -> Access:
-        """Return the question to `decide` for an action of this request."""
+        """Build the input to `decide` for an action of this request."""
         now = self._gate.credentials.wall_clock() if now is None else now
         tags, owner = {} if stored is None else stored.tags, bucket.properties.owner
-        # To learn that a file is missing is like a listing with its name as the prefix.
+        # Revealing that a file is missing is equivalent to listing with its name as the prefix.
         has_prefix = action in ("ListBucket", "ListBucketVersions")
         if action == "list" and key and self.has_policy:
             has_prefix = True  # A zip names its folders in the body, not in the query.
@@ -391,7 +384,7 @@ class LimitedAccess(RequestAccess):
             _require(found.is_allowed, self._client, f"use s3:{action} on all of these files")
 
     def _name(self, action: str) -> str:
-        """Return the name that bucket policies have for an action."""
+        """Translate a REST action to the S3 action used in policies."""
         if not action:
             return self._s3_action
         if action not in _S3_NAMES:
@@ -438,14 +431,12 @@ class LimitedAccess(RequestAccess):
 
 
 def _is_own(key_id: str | None, version: Version) -> bool:
-    """Return True if a version belongs to this access key."""
     rights = stored_rights(version)
     acl = None if rights is None else rights.acl
     return acl is not None and acl.owner == key_id
 
 
 def _taken(key_id: str) -> AccessDenied:
-    """Return the error for a guest who would replace or delete the file of somebody else."""
     return AccessDenied(
         "access_denied" if key_id else "no_credentials",
         "This file belongs to another user. The bucket's ACL only lets you create files and "
@@ -454,7 +445,7 @@ def _taken(key_id: str) -> AccessDenied:
 
 
 def _require(allowed: bool, client: Principal, what: str, credential: str = AN_ACCESS_KEY) -> None:
-    """Raise `AccessDenied` if a client may not do something. `credential` would allow it."""
+    """Raise `AccessDenied` unless `allowed`. `what` and `credential` go into the message."""
     if allowed:
         return
     if client is NOBODY:
@@ -465,6 +456,5 @@ def _require(allowed: bool, client: Principal, what: str, credential: str = AN_A
 
 
 def _prefix(request: Request) -> str:
-    """Return the prefix that a listing asks for, "" if it asks for everything."""
     found = find_values(request.head.query, b"prefix")
     return found[0].decode("utf-8", "replace") if len(found) == 1 else ""

@@ -1,4 +1,4 @@
-"""Applies a key of a MinIO export, without undoing what was changed here since the last import."""
+"""Imports a MinIO access key, preserving local changes made since the last import."""
 
 from __future__ import annotations
 

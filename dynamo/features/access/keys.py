@@ -1,7 +1,7 @@
-"""Making, rotating, revoking and checking access keys, and giving them rights.
+"""Creates, rotates, revokes and verifies access keys, and manages their grants.
 
-Keys and rights are entries of the table of buckets (`dynamo.features.access.rules.entries`), so a
-change is carried out like that of a bucket. Checking a key needs no other node.
+Keys and grants are bucket table entries (`dynamo.features.access.rules.entries`), so changes
+replicate like bucket changes and verification is local.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
 ID_MARK = "DK"
 ID_CHARS = 20
-"""Characters of a key's id after the mark."""
+"""Number of random characters in a generated key ID."""
 CACHED_SECRETS_MAX = 10_000
 RIGHTS_MAX = 1000
-"""Rights that one key may have in a bucket. Each request of the key looks at all of them."""
+"""Maximum grants per key and bucket. Every request by the key scans them all."""
 
 
 class NoSuchKey(CallersFault):
@@ -85,40 +85,35 @@ class FormerToken(CallersFault):
 
 @attrs.frozen
 class NewKey:
-    """A key that was just made. Its secret is shown this once."""
-
     id: str
     secret: str = attrs.field(repr=False)
 
 
 @attrs.frozen
 class Revocation:
-    """The members that refuse a revoked key, and those that are away."""
+    """Which members have applied a key's revocation."""
 
     known_to: tuple[str, ...]
     unknown_to: tuple[str, ...]
-    """These members learn of the revocation before they serve a client with a key again."""
+    """Members that are down. They catch up before they authenticate clients again."""
 
 
 @attrs.define(eq=False)
 class AccessKeys:
-    """The part of a node that manages and checks access keys."""
-
     buckets: BucketCoordinator
     sealing: SealingKeys
 
     random_bytes: Callable[[int], bytes]
-    """Returns random bytes of the operating system. Those of a simulation could be guessed."""
+    """A cryptographically secure source, unlike the simulator's seeded generator."""
 
     table: AccessTable = attrs.field(factory=AccessTable, init=False)
-    """The keys and rights that this node knows."""
 
     _secrets: BoundedMap[bytes, str] = attrs.field(factory=lambda: BoundedMap(CACHED_SECRETS_MAX))
-    """The decrypted secrets, by their encrypted form."""
+    """Cache of decrypted secrets, by ciphertext."""
 
     _coming_first: NewKey | None = None
-    """The key that this node is making the first one. It stays here if a try fails, because the
-    members may know it all the same."""
+    """Candidate for the cluster's first key. Kept for retries, because a failed attempt may still
+    have replicated it."""
 
     def __attrs_post_init__(self) -> None:
         self.buckets.table.watch_entries(self.table.update)
@@ -133,10 +128,9 @@ class AccessKeys:
         key_id: str | None = None,
         secret: str | None = None,
     ) -> NewKey:
-        """Make a key. An id or a secret that is not given is random.
+        """Create an access key, generating the ID and secret unless they are given.
 
-        Do nothing if a key has this id and this secret. Raises `KeyExists`, `BadRequest` and
-        `QuorumNotMet`.
+        Idempotent for the same ID and secret. Raises `KeyExists`, `BadRequest` and `QuorumNotMet`.
         """
         if key_id is not None:
             check_id(key_id)
@@ -157,10 +151,10 @@ class AccessKeys:
         return made
 
     async def rotate(self, key_id: str, secret: str | None, old_until_ms: int) -> NewKey:
-        """Give a key another secret, a random one for None. All else about the key stays.
+        """Replace a key's secret, with a random one if `secret` is None.
 
-        The present secret is still accepted before `old_until_ms`, unless that is 0. Raises
-        `NoSuchKey`, `BadRequest` and `QuorumNotMet`.
+        The old secret stays valid until `old_until_ms`; 0 means no overlap. Raises `NoSuchKey`,
+        `BadRequest` and `QuorumNotMet`.
         """
         made = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
@@ -197,11 +191,11 @@ class AccessKeys:
             raise NoSuchKey(key_id) from None
 
     def require_policies(self) -> None:
-        """Raise `NotOffered` while a member would refuse every key that has a policy."""
+        """Raise `NotOffered` unless all members support identity policies."""
         self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
 
     def require_upgrade(self, what: str) -> None:
-        """Raise `NotOffered` while a member runs a release that would not heed `what`."""
+        """Raise `NotOffered` for the feature `what` unless all members run 0.4 or later."""
         self.buckets.require_version(TWIN_TRIES, f"{what} needs release 0.4")
 
     def _new_id(self) -> str:
@@ -223,15 +217,14 @@ class AccessKeys:
 
     @property
     def lacks_first(self) -> bool:
-        """True if the cluster needs a first key, or this node has not finished making it."""
+        """True if the cluster has no first key, or this node is still creating it."""
         is_new = not self.table.keys and not self.table.first_key
         return is_new or self._coming_first is not None
 
     async def make_first(self) -> NewKey | None:
-        """Make the first key of the cluster, which owns every bucket without an owner.
+        """Create the cluster's first key, which owns all ownerless buckets.
 
-        Return None if another node was faster. Raises `QuorumNotMet`. The next call then goes on
-        with the same key.
+        Return None if another node won the race. After `QuorumNotMet`, a retry reuses the same key.
         """
         made = self._coming_first or NewKey(self._new_id(), self.choose_secret(None))
         self._coming_first = made
@@ -253,10 +246,10 @@ class AccessKeys:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> Revocation:
-        """Revoke a key for good. All members that are up know it when this returns.
+        """Revoke a key permanently. On return, all live members reject it.
 
-        `client_left()` returns True once the client has gone, and then nothing is changed. Raises
-        `NoSuchKey`, `QuorumNotMet`, and `BadRequest` if the client has gone.
+        Raises `NoSuchKey` and `QuorumNotMet`. If the client has disconnected, changes nothing and
+        raises `BadRequest`.
         """
         try:
             await self.buckets.delete(
@@ -282,11 +275,10 @@ class AccessKeys:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> None:
-        """Give a key a right.
+        """Store a grant.
 
-        Raises `NoSuchKey`, `SettingsFull`, `QuorumNotMet`, and `BadRequest` if the client has gone
-        or the key has too many rights. Raises `Replaced` if the client repeats the request, and the
-        right was taken away since.
+        Raises `NoSuchKey`, `SettingsFull`, `QuorumNotMet`, `BadRequest` (disconnected client or too
+        many grants), and `Replaced` (the grant was removed since an earlier attempt).
         """
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
@@ -312,24 +304,21 @@ class AccessKeys:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> None:
-        """Take a right away. Do nothing if the key does not have it.
+        """Remove a grant if it exists. A retry does not remove one that was re-added meanwhile.
 
-        If the client repeats the request, a right that was given since stays. Raises `QuorumNotMet`
-        and `BadRequest` if the client has gone.
+        Raises `QuorumNotMet`, and `BadRequest` if the client has disconnected.
         """
         with suppress(NoSuchBucket, Replaced):
             await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 
     def secret_of(self, key_id: str, now: float) -> str:
-        """Return the present secret of a key, as `secrets_of` does."""
         return self.secrets_of(key_id, now)[0]
 
     def secrets_of(self, key_id: str, now: float) -> tuple[str, ...]:
-        """Return the secret of a key, and the one before if that still counts at `now`, in seconds
-        since the epoch.
+        """Return a key's valid secrets at Unix time `now`, the current one first.
 
-        Raise `AccessDenied` if there is no such key or it has expired. Raise `NotReady` if this
-        node has not joined yet, or cannot decrypt the secret.
+        Raise `AccessDenied` if the key is unknown, disabled or expired, and `NotReady` if this node
+        has not joined or cannot decrypt the secret.
         """
         key = self.table.keys.get(key_id)
         if key is None and not self.buckets.view.joined:
@@ -358,10 +347,9 @@ class AccessKeys:
         return secret
 
     async def set_admin_token(self, token: str) -> None:
-        """Let all members accept this admin token, and no other.
+        """Replace the cluster's admin token. Raises `FormerToken` and `QuorumNotMet`.
 
-        The present one is noted as replaced first, so no node that still has it in a file brings it
-        back. Raises `FormerToken` and `QuorumNotMet`.
+        The old token is first recorded as retired, so that a stale token file cannot reinstate it.
         """
         digest, known = token_digest(token), await self.buckets.latest(ADMIN)
         if known.properties.entry != digest:
@@ -372,10 +360,7 @@ class AccessKeys:
         await self._store(ADMIN, digest)
 
     async def make_admin_token(self, token: str) -> None:
-        """Let all members accept this admin token, if the cluster has none.
-
-        Raises `QuorumNotMet`. The members may accept the token all the same then.
-        """
+        """Set the admin token if the cluster has none. May take effect despite `QuorumNotMet`."""
         with suppress(BucketExists):
             await self.buckets.make(
                 ADMIN, BucketProperties(entry=token_digest(token)), change=False
@@ -383,11 +368,9 @@ class AccessKeys:
 
     @property
     def has_admin_token(self) -> bool:
-        """True if this node knows of an admin token of the cluster."""
         return self.buckets.table.get(ADMIN).is_there
 
     def is_admin_token(self, token: str) -> bool:
-        """Return True if this is the admin token of the cluster."""
         entry = self.buckets.table.get(ADMIN)
         return entry.is_there and hmac.compare_digest(entry.properties.entry, token_digest(token))
 
@@ -395,18 +378,16 @@ class AccessKeys:
         await self.buckets.make(name, BucketProperties(entry=content), change=True)
 
     async def rewrap(self) -> None:
-        """Encrypt all secrets under the cluster's present secret, if an older one was used."""
+        """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         await self.sealing.rewrap()
 
 
 def check_id(key_id: str) -> None:
-    """Raise `BadRequest` unless a key can have this id."""
     if not is_key_id(key_id):
         raise BadRequest("bad_parameter", f"The id of a key is {ID_RULE}.")
 
 
 def token_digest(token: str) -> bytes:
-    """Return the digest by which a token is stored and compared."""
     return hashlib.blake2b(token.encode(), digest_size=32, person=b"admin token").digest()
 
 

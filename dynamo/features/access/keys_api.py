@@ -1,4 +1,4 @@
-"""The API for access keys, their rights, and links that need no key."""
+"""REST routes for access keys, grants, the admin token and presigned URLs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from dynamo.text.timestamps import read_deadline, timestamp
 from dynamo.text.values import SECONDS
 
 PREFIX_BYTES_MAX = 400
-"""A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
+"""A grant's prefix is part of its database key, which is limited to 511 bytes."""
 
 OVERLAP_S_MAX = 366 * 86400
 
@@ -199,7 +199,7 @@ class _Link(msgspec.Struct):
 
 
 class KeysApi:
-    """The routes for keys, rights and links. `wall_clock()` returns seconds since the epoch."""
+    """Key management routes. `wall_clock()` returns Unix time."""
 
     app = ApiRoutes()
 
@@ -244,7 +244,7 @@ class KeysApi:
 
     def _show_secret(self, made: NewKey, status: int) -> Answer:
         if made.id not in self._keys.table.keys:
-            raise NoSuchKey(made.id)  # Somebody has revoked it meanwhile.
+            raise NoSuchKey(made.id)  # Revoked concurrently.
         content = _MadeKey(**msgspec.structs.asdict(self.describe(made.id)), secret=made.secret)
         return json_answer(content, status, [(b"Cache-Control", b"no-store")])
 
@@ -420,12 +420,11 @@ class KeysApi:
             url += b"?" + make_link(method, path, host, key_id, secret, now, seconds, query)
             until: str | None = timestamp(int((now + wanted.seconds) * 1000))
         else:
-            until = None  # Everybody may do everything, so the link needs no signature.
+            until = None  # Access is open, so the URL needs no signature.
             url += b"?" + urlencode(query).encode() if query else b""
         return json_answer(_Link(url.decode("latin-1"), wanted.method, until))
 
     def describe(self, key_id: str) -> KeyJson:
-        """Return a key and its rights, as they are told to clients."""
         key, buckets = self._keys.table.keys[key_id], self._keys.buckets.table.live
         rights = [
             _RightOfKey(bucket.name, "owner", None)

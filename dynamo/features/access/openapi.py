@@ -1,4 +1,4 @@
-"""The credentials with which a client may use a route, as OpenAPI says it."""
+"""OpenAPI security schemes, and the schemes that each route accepts."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _SCHEMES: dict[str, dict[str, Any]] = {
 
 _KEY = ("accessKey", "accessKeyAsPassword", "signature")
 _NOBODY = ""
-"""Stands for a client without a credential."""
+"""Represents anonymous access."""
 
 _ALLOWED: dict[str, tuple[str, ...]] = {
     "nothing": (),
@@ -59,17 +59,16 @@ _ALLOWED: dict[str, tuple[str, ...]] = {
 
 @attrs.frozen
 class CredentialSchemes:
-    """The credentials of this feature, as a `dynamo.rest.openapi.document.Security`."""
+    """Implements `dynamo.rest.openapi.document.Security` for access keys and tokens."""
 
     is_open: bool
-    """True on a node with `access: open`. It needs no credentials, but lists them for the clients
-    that are generated there."""
+    """True with `access: open`. The schemes are still listed, for generated API clients."""
 
     def schemes(self) -> dict[str, dict[str, Any]]:
         return _SCHEMES
 
     def requirements(self, needs: str) -> list[dict[str, list[str]]]:
-        # A public bucket, or a bucket's policy, may let strangers do what others need a right for.
+        # A public bucket or a bucket policy can allow anonymous access.
         if needs in _ALLOWED:
             allowed = _ALLOWED[needs]
         elif needs in ACTIONS and ACTIONS[needs].need == "configure":

@@ -1,4 +1,4 @@
-"""The rights of a client as S3 and other features ask for them, with owners, ACLs and tags."""
+"""Extends the REST permission checks with object ownership, ACLs and tags."""
 
 from __future__ import annotations
 
@@ -20,18 +20,17 @@ from dynamo.rest.permissions import ClientRights
 
 @attrs.frozen
 class StoredRights:
-    """The parts of a stored object that matter for access to it."""
+    """The attributes of an object that affect authorization. No ACL means bucket owner only."""
 
     acl: Acl | None
-    """The access control list, None if the object belongs to the bucket's owner alone."""
 
     tags: Mapping[str, str]
     is_own_upload: bool = False
-    """True if the client uploads the object now, and not for the owner of the bucket."""
+    """True if the client is uploading the object and will own it."""
 
 
 def stored_rights(version: Version) -> StoredRights | None:
-    """Return what is stored with a version and matters for access, None if there is nothing."""
+    """Return a version's ACL and tags, or None if it has no mutable metadata."""
     if not version.notes:
         return None
     acl = text_of(version.notes, ACL)
@@ -39,14 +38,14 @@ def stored_rights(version: Version) -> StoredRights | None:
 
 
 class RequestAccess(ClientRights):
-    """The rights of a client who may do everything, as on a node with `access: open`.
+    """Permission checks that allow everything, for `access: open`.
 
-    `dynamo.features.access.gate.LimitedAccess` is the class for clients with limited rights.
+    `dynamo.features.access.gate.LimitedAccess` overrides them to enforce permissions.
     """
 
     @property
     def secret(self) -> str:
-        """The secret that the client has proved. A link must not outlive it."""
+        """The secret used to authenticate. Presigned URLs use it, so that they expire with it."""
         return ""
 
     def require(
@@ -57,53 +56,48 @@ class RequestAccess(ClientRights):
     def is_allowed(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
     ) -> bool:
-        """Return True if the client may do something with a bucket or with the file `key`.
+        """Return whether the client may perform `action` on a bucket or on the file `key`.
 
-        `action` is an `Action`, or a name in `dynamo.features.access.rules.s3_actions`. In a
-        request to S3, "" stands for the operation that the request names. `stored` describes the
-        stored file, if the action is about one.
+        `action` is an `Action` or an S3 action name; "" means the current S3 operation. `stored`
+        has the ACL and tags of an existing file.
         """
         return True
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
-        """Return True if the client's right to change a file depends on who owns the file."""
+        """Return True if write permission depends on who owns the existing file."""
         return False
 
     async def look_at_file(self, bucket: str, key: str) -> None:
-        """Find out who owns a file, if the client's right to replace or delete it depends on that.
+        """Load a file's owner, if permission to replace or delete the file depends on it.
 
-        Without this, `require` takes the file for that of somebody else.
+        Without this call, `require` assumes that another user owns the file.
         """
 
     def owner_of_upload(self, bucket: str, key: str) -> str | None:
-        """Return the access key that will own an object if this client uploads it.
-
-        None stands for the owner of the bucket, and "" for a client without a key.
-        """
+        """Return the key ID that would own an upload: None for the bucket owner, "" if
+        anonymous."""
         return None
 
     def signed_by(
         self, key_id: str, make_signature: Callable[[str], bytes], given: bytes
     ) -> RequestAccess:
-        """Return the rights of an access key that has signed the body.
+        """Return the permissions of the key that signed a POST policy.
 
-        `make_signature` makes the signature with a secret. Raise `AccessDenied` if it is not the
-        `given` one.
+        Raise `AccessDenied` unless `make_signature(secret)` equals `given`.
         """
         return self
 
     def frame_signer(self) -> FrameSigner | None:
-        """Return what checks the signatures inside a body, or None if they need no check."""
+        """Return the verifier for aws-chunked signatures, or None if none is needed."""
         return None
 
     @property
     def has_policy(self) -> bool:
-        """True if the client's key has an identity policy."""
         return False
 
     @property
     def ignores_acl_headers(self) -> bool:
-        """True for a key from MinIO, whose programs expect `x-amz-acl` to publish nothing."""
+        """True for a key imported from MinIO, whose clients expect `x-amz-acl` to be ignored."""
         return False
 
     def require_usable_key(self) -> None:
@@ -120,7 +114,6 @@ _EVERYTHING = RequestAccess()
 
 
 def access_of(request: Request) -> RequestAccess:
-    """Return the rights of a request's client."""
     return _EVERYTHING if request.access is EVERYBODY else cast("RequestAccess", request.access)
 
 

@@ -185,7 +185,7 @@ class PoliciesApi:
     async def _decide(
         self, key_id: str, action: str, asked: _AccessCheck, missing: set[str]
     ) -> Decision:
-        """Decide as the gate would. Add the condition keys without a value to `missing`."""
+        """Authorize a hypothetical request. Add unresolved condition keys to `missing`."""
         if self.gate is None:
             return Decision(True, "`access: open`, with which this node checks no permissions")
         now = self.wall_clock()
@@ -228,7 +228,7 @@ class PoliciesApi:
 
 
 def _read_action(asked: _AccessCheck) -> str:
-    """Return the action of a check. Raise `BadRequest` if it does not fit the path."""
+    """Parse the action to check. Raise `BadRequest` if it does not apply to the path."""
     action = _ACTION_NAMES.get(asked.action.lower().removeprefix("s3:"))
     if action is None:
         why = f"{asked.action[:60]!r} is not an action. Use one such as s3:GetObject."

@@ -23,8 +23,6 @@ from dynamo.ops.cluster.host_status import host_statuses
 
 
 class AccessControl:
-    """The keys of a node, and the gate in front of its routes."""
-
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
         self._kernel, self._config = kernel, preparation.config
         config, coordinator, view = preparation.config, kernel.coordinator, kernel.cluster.view
@@ -32,7 +30,6 @@ class AccessControl:
             # Clients of an older cluster have no keys, and an upgrade must not lock them out.
             config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
         )
-        """True if clients of this node need an access key."""
         self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessSetup(
             preparation,
@@ -57,7 +54,7 @@ class AccessControl:
         self.gate = gate if self.asks_for_keys else None
 
     def routes(self) -> tuple[ApiRoutes, ...]:
-        """Return the routes for keys, rights and links, and `/v1/access`."""
+        """Return the routes for keys, grants, policies, presigned URLs and `/v1/access`."""
         config, cluster = self._config, self._kernel.cluster
         keys_api = KeysApi(self.keys, self._kernel.coordinator, cluster.agreed_clock)
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
@@ -67,6 +64,6 @@ class AccessControl:
 
 
 def _addresses(view: Membership) -> Iterator[str]:
-    """Yield the addresses for clients of the nodes that are up, this node first."""
+    """Yield the API addresses of live nodes, this node first."""
     nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
     return (node.api for node in nodes if node.liveness == "alive")

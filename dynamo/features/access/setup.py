@@ -1,15 +1,14 @@
-"""The preparations of a cluster for access keys.
+"""Sets up a cluster's first access key and admin token.
 
-Each node that asks clients for keys looks after them when it has joined:
+After joining, each node that requires access keys ensures that:
 
-- The first key of the cluster exists. The node that made it stores it in its folder of secrets.
-  With a key in the section `bootstrap`, the cluster needs none.
-- All members accept the admin token in the file `secrets/admin`, unless it was replaced. The first
-  node makes this file (`dynamo.config.first_start`), and an operator may write it at any time. If
-  the cluster has no token, the first node that needs one makes it.
-- The secrets of all keys are encrypted under the cluster's present secret.
+- The first key exists, unless `bootstrap` configures one. Its creator stores it in `secrets/`.
+- The token in `secrets/admin` is the cluster's admin token, unless it was retired. The first node
+  writes that file (`dynamo.config.first_start`), and an operator may rewrite it at any time. If the
+  cluster has no token, the first node that needs one generates it.
+- The sealing keys are encrypted under the current cluster secret.
 
-The log shows these secrets only if nobody else can read it. Otherwise it names their files.
+Secrets are logged only if the log is private. Otherwise their file paths are logged.
 """
 
 from __future__ import annotations
@@ -36,16 +35,16 @@ from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Run, run_here
 
 SOON_S = 0.5
-"""Seconds from one try to the next until everything is done."""
+"""Retry interval until setup is complete."""
 
 LATER_S = 60.0
-"""Seconds from one look to the next after that. The cluster's secret may have changed."""
+"""Recheck interval after setup, in case the cluster secret has changed."""
 
 SPARE_AFTER_S = 2.0
-"""Seconds for which a node that has joined waits for the admin token of a first node."""
+"""How long a joined node waits for an existing admin token before generating one."""
 
 FILE_S = 1.0
-"""Seconds between two looks at the file with the admin token."""
+"""Polling interval for `secrets/admin`."""
 
 FIRST_KEY = "first_key"
 
@@ -54,19 +53,18 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class AccessSetup:
-    """The care of one node for keys and tokens. `clock` is the reactor."""
+    """Background task that maintains the first access key and the admin token."""
 
     preparation: Preparation
     keys: AccessKeys
     view: Membership
     clock: Any
     asks_for_keys: bool
-    """True if clients of this node need an access key."""
 
     in_thread: Run = run_here
 
     _offers_token: bool = False
-    """True while the folder of secrets has an admin token that the cluster may not use."""
+    """True while `secrets/admin` holds a generated token that the cluster has not confirmed."""
 
     _gave_token: bool = False
     """True if the cluster got its admin token from this process."""
@@ -75,13 +73,13 @@ class AccessSetup:
     """True if this process deleted a replaced token, whose successor may still be delivered."""
 
     _shown_key: str = ""
-    """The id of the key that this node has shown as the first one, "" if it has shown none."""
+    """ID of the first key as logged by this node, or ""."""
 
     _token: str = attrs.field(init=False, repr=False)
-    """The admin token from the folder of secrets, while this node still has to look after it."""
+    """The token from `secrets/admin`, or "" once it is known to be retired."""
 
     _seen_token: object = attrs.field(init=False, repr=False)
-    """The content of that file, as this process has last read or written it."""
+    """The content of `secrets/admin` when this process last read or wrote it."""
 
     _joined_at: float | None = None
     _looks: Repeater = attrs.field(init=False)
@@ -93,14 +91,12 @@ class AccessSetup:
         self._file_looks = Repeater(self.clock, self._look_at_file)
 
     def start(self) -> None:
-        """Begin, if there can be anything to do."""
         if self.asks_for_keys or self.preparation.config.cluster.secrets:
             self._looks.wake(SOON_S)
         if self.asks_for_keys and self.preparation.folder is not None:
             self._file_looks.wake(FILE_S)
 
     def stop(self) -> None:
-        """Stop."""
         self._looks.stop()
         self._file_looks.stop()
 
@@ -113,7 +109,7 @@ class AccessSetup:
             return SOON_S
 
     async def _look_at_file(self) -> float:
-        """Take up an admin token that an operator has written."""
+        """Poll `secrets/admin` for a token written by an operator."""
         assert self.preparation.folder is not None
         seen = self._seen_token
         try:
@@ -130,7 +126,7 @@ class AccessSetup:
         return FILE_S
 
     async def _use_own_token(self) -> None:
-        """Give the cluster the token in the file, or delete the file if its token was replaced."""
+        """Install the token from `secrets/admin`, or delete the file if the token is retired."""
         token, folder = self._token, self.preparation.folder
         is_replacement = self.keys.has_admin_token
         try:
@@ -147,7 +143,6 @@ class AccessSetup:
                 await deliver_token(self.view, self.clock, token)
 
     def handlers(self) -> dict[Any, Any]:
-        """Return the handlers of peer requests, for `LocalReplica.handlers`."""
         return {TokenDelivery: lambda op: Deferred.fromCoroutine(self._update_file(op.token))}
 
     async def _update_file(self, token: str) -> TokenReply:
@@ -162,7 +157,7 @@ class AccessSetup:
         return TokenReply()
 
     async def _set_up(self) -> bool:
-        """Do what is missing. Return False if this node should soon look again."""
+        """Run the outstanding setup steps. Return False if another run is needed soon."""
         keys = self.keys
         await keys.rewrap()
         if not self.asks_for_keys:
@@ -195,12 +190,12 @@ class AccessSetup:
         return not lacks_token
 
     async def _use_spare_token(self) -> None:
-        """Give the cluster an admin token, unless another node is faster."""
+        """Install a generated admin token, unless another node installs one first."""
         token = self.preparation.spare_admin_token
         folder = SecretFolder(self.preparation.config.node.data_dir)
         folder.write("admin", f"{token}\n")
         self._seen_token = token
-        self._offers_token = True  # If this try fails, the next one must still end it.
+        self._offers_token = True  # If this attempt fails, the next must finish it.
         await self.keys.make_admin_token(token)
         self._offers_token = False
         if self.keys.is_admin_token(token):
@@ -211,7 +206,7 @@ class AccessSetup:
             folder.delete("admin")
 
     def _withdraw_token(self) -> None:
-        """Delete the admin token that this node gave, because the cluster has another one now."""
+        """Delete this node's generated admin token after another one has superseded it."""
         self._gave_token = False
         if self._seen_token == self.preparation.spare_admin_token:
             SecretFolder(self.preparation.config.node.data_dir).delete("admin")

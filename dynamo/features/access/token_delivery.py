@@ -13,7 +13,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.fan_out import ask_members
 
 DELIVERY_S = 3.0
-"""Seconds that a member has to update its file."""
+"""Timeout for a member to update `secrets/admin`."""
 
 
 async def deliver_token(view: ClusterView, clock: IReactorTime, token: str) -> None:

@@ -1,13 +1,12 @@
-"""The audit log: who has deleted files, who has changed access, buckets or the ring, and who was
-refused.
+"""The audit log: deletes, changes to access, buckets or the ring, and denied requests.
 
-Each process records what it was asked itself, through the server's seam `Audit`. A search asks all.
+Each process logs its own requests through the `Audit` extension point. Searches query all members.
 
-    rules      an entry, a search, and how the findings of all members become one page
-    requests   the entries for a request
-    recorder   takes entries, and has them written
-    segments   the files of the log, within their limit of room
-    messages   the question to a member
+    rules      entries, queries, and merging results into pages
+    requests   builds the entries for a request
+    recorder   buffers and writes entries
+    segments   the log files and their size limit
+    messages   the peer search request
     api        `GET /v1/audit`
     command    `dynamo audit`
 """

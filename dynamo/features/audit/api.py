@@ -1,4 +1,4 @@
-"""The search in the audit logs of all nodes."""
+"""`GET /v1/audit`: searches the audit logs of all nodes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from dynamo.text.timestamps import read_moment, timestamp
 
 PAGE_MAX = 1000
 FOUND_MAX = 10_000
-"""Entries that all members together are asked for."""
+"""Maximum entries requested from all members together."""
 
 PATIENCE_S = 8.0
 
@@ -71,8 +71,6 @@ class _AuditPage(msgspec.Struct):
 
 @attrs.define(eq=False)
 class AuditApi:
-    """The route `/v1/audit`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -85,7 +83,7 @@ class AuditApi:
         limit = min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
         before = _read_place(given.get("start_after"))
         query = _read_search(given, before[0], coordinator.wall_ms() / 1000)
-        # The first entry of a member may be one of the last page.
+        # Request one extra, because a member's first entry may repeat the previous page.
         asked = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
         replies, silent = await ask_all_members(
             coordinator.view,
@@ -106,7 +104,7 @@ class AuditApi:
 
 
 def read_file(given: Mapping[str, str]) -> str:
-    """Return the parameter `file`. A name without a slash is that of a bucket."""
+    """Parse the `file` parameter. A name without a slash means a whole bucket."""
     file = given.get("file", "")
     return f"{file}/" if file and "/" not in file else file
 

@@ -1,4 +1,4 @@
-"""The verb `dynamo audit`."""
+"""The subcommand `dynamo audit`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAGE = 1000
 HEAD = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
 ID_CHARS = 8
-"""So much of its id tells a key from another one with the same name."""
+"""Key ID characters to show, enough to distinguish keys with the same name."""
 
 _BUCKET_ACTIONS = {
     ("PUT /v1/buckets/<bucket>", 201): "create bucket",
@@ -107,7 +107,7 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
         action = (
             "delete bucket" if is_bucket else "delete version" if "version" in entry else "delete"
         )
-    elif " " in action:  # A route says what it is about.
+    elif " " in action:  # A REST action: method and route.
         action, what = action.partition(" ")[0], entry["target"]
         if not what.startswith("/"):
             what = f"{entry['action'].partition(' ')[2].partition('/<')[0]}: {what}"
@@ -123,7 +123,7 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
 
 
 def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:
-    """Yield the reasons why the table may not be all that has happened."""
+    """Yield warnings about entries that may be missing from the output."""
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
     if missing := sum(entry.get("left_out", 0) for entry in entries):

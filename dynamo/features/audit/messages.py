@@ -1,4 +1,4 @@
-"""The message by which a member searches the audit log of another."""
+"""Peer messages for searching a member's audit log."""
 
 from __future__ import annotations
 
@@ -8,13 +8,11 @@ from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
 
 
 class AuditReply(PeerReply, frozen=True, tag=120):
-    """The reply to `AuditSearch`."""
-
     entries: list[AuditEntry]
-    """The newest comes first."""
+    """Matching entries, newest first."""
 
     beginnings: dict[Kind, int]
-    """The lowest number that is kept, for each kind that has lost older entries."""
+    """The lowest retained sequence number, for each kind whose older entries were evicted."""
 
 
 class AuditSearch(PeerRequest[AuditReply], frozen=True, tag=120):

@@ -1,7 +1,7 @@
-"""Records the entries of one process.
+"""Buffers one process's audit entries, and writes them in a worker thread.
 
-No request waits for its entry. Entries gather for a moment, and another thread writes them. So a
-disk that is full or hangs stops no client, and a crash loses the entries of the last moment.
+Requests never wait for the log, so a full or stalled disk does not block clients. A crash loses the
+buffered entries.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.timestamps import timestamp
 
 REFUSALS_MAX = 10
-"""Refusals that are recorded in one second. Anybody can cause them."""
+"""Rate limit per second for logging denied requests, which any client can trigger."""
 
 GATHER_S = 0.02
 WAITING_MAX = 20_000
-"""Entries that may wait for the disk."""
+"""Maximum number of buffered entries."""
 
 _SECOND = 1_000_000
 
@@ -46,7 +46,7 @@ class AuditLog:
 
     _segments: Segments = attrs.field(init=False)
     _copy: LogFile | None = attrs.field(init=False)
-    """The file `log.audit`, for programs that collect logs."""
+    """The optional file `log.audit`, for external log collectors."""
 
     _waiting: list[AuditEntry] = attrs.field(factory=list)
     _timer: IDelayedCall | None = None
@@ -55,11 +55,10 @@ class AuditLog:
     _number: int = 0
     _second: int = 0
     _refusals: int = 0
-    """Refusals in this second."""
 
     _left_out: int = 0
     _fault: str = ""
-    """The reason why the last entries were not written, or ""."""
+    """The last write error, or ""."""
 
     def __attrs_post_init__(self) -> None:
         log, node = self.config.log, self.config.node
@@ -73,7 +72,7 @@ class AuditLog:
             ) from None
 
     def record(self, request: Request) -> None:
-        """Record a request that has ended, if it matters."""
+        """Log a completed request if it is within the audit scope."""
         if is_notable(request) or self.config.log.audit_scope == "all":
             for entry in entries_of(request):
                 self._add(entry)
@@ -94,13 +93,12 @@ class AuditLog:
         self._add(entry)
 
     def flush(self) -> Deferred[None]:
-        """Write all entries that wait."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         return self._writing.run(self._write)
 
     async def search(self, asked: AuditSearch) -> AuditReply:
-        """Answer the question of a member. Raise `StorageFault` if the log cannot be read."""
+        """Search the local audit log. Raise `StorageFault` if it cannot be read."""
         segments = self._segments
         if not segments.limit:
             raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
@@ -115,7 +113,7 @@ class AuditLog:
             raise StorageFault(f"cannot read its audit log ({error.strerror})") from error
 
     def problems(self) -> Iterable[Problem]:
-        """Yield a problem while entries are lost."""
+        """Report a problem while audit entries are being dropped."""
         if self._fault:
             node = host_of(self.config.node.name)
             yield Problem(

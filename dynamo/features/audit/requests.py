@@ -1,4 +1,4 @@
-"""Says what a request was about, and who has sent it."""
+"""Builds audit entries from HTTP requests."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from dynamo.kernel.model.formats.authors import decode_author
 from dynamo.rest.permissions import rights_of
 
 TARGET_CHARS_MAX = 1400
-"""The names of a bucket and a file fit, with a route before them."""
+"""Long enough for a route, a bucket name and a key."""
 
 _OF_CHANGES = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
-"""The rights for routes that change more than files."""
+"""Permissions that identify a route as a configuration change."""
 
 _END_OF_BUCKET = (
     "DeleteBucket",
@@ -28,8 +28,7 @@ _END_OF_BUCKET = (
 
 
 def is_notable(request: Request) -> bool:
-    """Return True if a request has deleted files, was refused, or is meant to change more than
-    files."""
+    """Return True for deletes, denied requests and configuration changes."""
     if request.deletions or request.code in REFUSED:
         return True
     if request.audit_note is not None:
@@ -38,7 +37,7 @@ def is_notable(request: Request) -> bool:
 
 
 def entries_of(request: Request) -> Iterator[AuditEntry]:
-    """Yield an entry for each file that a request was to delete, or else one for the request."""
+    """Yield one audit entry per deleted file, or a single entry for any other request."""
     entry = describe_request(request)
     if not request.deletions:
         yield entry
@@ -56,11 +55,11 @@ def entries_of(request: Request) -> Iterator[AuditEntry]:
 
 
 def describe_request(request: Request) -> AuditEntry:
-    """Return the entry for a request as a whole. It has no query, because that may be a secret."""
+    """Build a request's audit entry. The query is omitted, because it may contain secrets."""
     note, status = request.audit_note, request.code if request.startedWriting else 0
     action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
     kind: Kind = "change" if is_notable(request) else "request"
-    # Anybody can leave before the refusal, and must not push out the entries of real changes so.
+    # An anonymous client that disconnects before being denied must not evict real changes.
     is_stranger = request.access.kind == "nobody" and kind == "change"
     if 400 <= status < 500 or (is_stranger and outcome_of(status) != "done"):
         kind = "refusal"

@@ -1,4 +1,4 @@
-"""The entries of the audit log, and the search for them."""
+"""Audit entries, queries and result merging."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SHARES: Mapping[Kind, float] = {
     "expiry": 0.15,
     "request": 0.15,
 }
-"""The part of the room for each kind. So no flood of one kind pushes out the entries of another."""
+"""Each kind's share of the log capacity, so that a flood of one kind cannot evict the others."""
 
 DELETING: tuple[Kind, ...] = ("delete", "expiry")
 REFUSED = (401, 403)
@@ -26,7 +26,7 @@ NUMBER_MAX = (1 << 63) - 1
 _ABOVE_NAMES = "~"
 
 Place = tuple[int, str]
-"""The place of an entry among those of all members: its number, and the name of its member."""
+"""An entry's cluster-wide sort key: (sequence number, member name)."""
 
 
 class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
@@ -75,10 +75,8 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class AuditQuery(msgspec.Struct, frozen=True):
-    """The entries that somebody looks for."""
-
     file: str = ""
-    """A file, or with a slash at its end a folder or a bucket. The end of its bucket counts too."""
+    """A file, or a prefix ending in a slash. The deletion of its bucket also matches."""
 
     key: str = ""
     """The id or the name of an access key."""
@@ -86,10 +84,10 @@ class AuditQuery(msgspec.Struct, frozen=True):
     kinds: tuple[Kind, ...] = tuple(SHARES)
     least: int = 0
     most: int = NUMBER_MAX
-    """The lowest and the highest number."""
+    """The inclusive range of sequence numbers."""
 
     def matches(self, entry: AuditEntry) -> bool:
-        """Return True if an entry is wanted. Its kind is known to be."""
+        """Return True if an entry matches. The caller has already filtered by kind."""
         if not self.least <= entry.number <= self.most:
             return False
         if self.key and self.key not in (entry.key, entry.name):
@@ -98,7 +96,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         return is_within(entry.file, self.file) or is_end_of_bucket
 
     def clues(self) -> list[list[bytes]]:
-        """Return lists of texts, for a quick look. Each wanted line has one text of each list."""
+        """Return substrings for prefiltering: a matching line contains one from each list."""
         found = [[_quoted(self.key)]] if self.key else []
         if self.file:
             found.append([_quoted(self.file)[:-1], _quoted(self._bucket)])
@@ -110,12 +108,12 @@ class AuditQuery(msgspec.Struct, frozen=True):
 
 
 def is_within(file: str, wanted: str) -> bool:
-    """Return True if `wanted` is this file, a folder above it, or empty."""
+    """Return True if the filter `wanted` is empty, this file, or one of its parent folders."""
     return file.startswith(wanted) if wanted.endswith("/") else wanted in ("", file)
 
 
 def outcome_of(status: int) -> Outcome:
-    """Return the outcome of a request with this HTTP status, which is 0 if it got no answer."""
+    """Map an HTTP status to an audit outcome. 0 means that no response was sent."""
     if not status:
         return "unknown"
     return "refused" if status in REFUSED else "failed" if status >= 400 else "done"
@@ -124,15 +122,15 @@ def outcome_of(status: int) -> Outcome:
 def merge_findings(
     found: Mapping[str, Sequence[AuditEntry]], asked: int, before: Place, limit: int
 ) -> tuple[list[AuditEntry], Place | None]:
-    """Return the newest `limit` entries below `before`, and the `before` of the next page, or None.
+    """Merge the members' results into a page below the cursor `before`. Return it and the next
+    cursor.
 
-    `found` has the newest entries of each member, at most `asked`. A member with that many may have
-    more. The page ends with its last one, because older ones of others would skip them. An entry
-    may come from two members of a host.
+    A member that returned `asked` entries may have more, so the page must end at its last entry.
+    Duplicates from members of the same host are removed.
     """
     ends = [_place(each[-1], name) for name, each in found.items() if len(each) >= asked]
     end = max(ends, default=None)
-    if end and end >= before:  # A member has sent only entries with the number of the last page.
+    if end and end >= before:  # A member returned only entries with the cursor's number.
         end = before[0] - 1, _ABOVE_NAMES
     placed = {_place(entry, name): entry for name, each in found.items() for entry in each}
     places = sorted((at for at in placed if at < before and not (end and at < end)), reverse=True)

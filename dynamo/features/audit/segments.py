@@ -1,11 +1,10 @@
-"""The audit log of a host, in one folder that its processes share.
+"""Stores a host's audit log as JSON Lines segments, in a directory shared by its processes.
 
-Each kind of entries has a series of files, the *segments*, with one JSON object on each line. A
-segment is named by its kind, its first number and its process, and its numbers rise. A process
-never adds to one that it has not made itself, so a line that a crash has cut off stays the last of
-its file. The first process reads the segments of all, so they outlast their process and its disk.
+A segment is named by entry kind, first sequence number and process; numbers increase within it. A
+process appends only to segments that it created, so a line torn by a crash stays last in its file.
+The primary process reads all segments, so they outlive their writer and its disk.
 
-The methods block, and raise `OSError`. One thread may write while others search.
+Methods block and raise `OSError`. One thread may write while others search.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from dynamo.runtime.folder import Folder
 
 SEGMENT_BYTES_MAX = 1_000_000
 SEGMENTS_MIN = 4
-"""A kind has room for at least so many, so that it never loses more than a part at once."""
+"""Minimum segments per kind, so that one eviction drops only part of the history."""
 
 BLOCK_BYTES = 4096
-"""The least room that a file takes."""
+"""Minimum disk space used by a file."""
 
 _DROPPED = re.compile(r"([a-z]+)-([0-9]{16})\.dropped")
-"""The name of an empty file that says up to which number entries of a kind are gone."""
+"""Matches the marker file that records the highest evicted sequence number of a kind."""
 
 _NAME = re.compile(r"([a-z]+)-([0-9]{16})(?:-([1-9][0-9]?))?\.log")
 _decode = msgspec.json.Decoder(AuditEntry).decode
@@ -45,15 +44,11 @@ class _OpenSegment:
     name: str
     size: int = 0
     last: int = 0
-    """The number of its last entry."""
 
 
 @attrs.define(eq=False)
 class Segments:
-    """The segments in `folder` for the process `member`, which is one of so many `processes`.
-
-    Those of all processes take at most `limit` bytes.
-    """
+    """One process's access to the audit segments. All `processes` share `limit` bytes."""
 
     folder: Folder
     limit: int
@@ -62,12 +57,12 @@ class Segments:
     _open: dict[Kind, _OpenSegment] = attrs.field(factory=dict)
 
     def append(self, entries: Iterable[AuditEntry]) -> None:
-        """Write entries, and delete the oldest of their kinds if the room is used up."""
+        """Append entries, evicting the oldest segments of their kind when it is at capacity."""
         lines: dict[str, list[bytes]] = {}
         try:
             for entry in entries:
                 line, segment = _encode(entry) + b"\n", self._open.get(entry.kind)
-                # A lower number means that the clock was put back.
+                # A lower sequence number means that the clock stepped backwards.
                 fits = segment and segment.size + len(line) <= self._segment_bytes(entry.kind)
                 if segment is None or not fits or entry.number <= segment.last:
                     self._write(lines)
@@ -78,11 +73,10 @@ class Segments:
                 lines.setdefault(segment.name, []).append(line)
             self._write(lines)
         except OSError:
-            self._open.clear()  # One of them may end in half a line.
+            self._open.clear()  # An open segment may end in a torn line.
             raise
 
     def search(self, query: AuditQuery, limit: int) -> list[AuditEntry]:
-        """Return the newest entries that a query asks for, the newest first."""
         sizes, found = self.folder.sizes(), list[AuditEntry]()
         names = (
             name
@@ -100,7 +94,7 @@ class Segments:
         return found
 
     def beginnings(self) -> dict[Kind, int]:
-        """Return the number from which all are kept, for each kind that has lost older entries."""
+        """Return the lowest retained sequence number for each kind that has had evictions."""
         sizes = self.folder.sizes() if self._is_first else {}
         marks = ((kind, _series(sizes, kind, _DROPPED)) for kind in SHARES)
         return {kind: dropped[-1][0] + 1 for kind, dropped in marks if dropped}
@@ -114,7 +108,6 @@ class Segments:
         return f"{first.kind}-{first.number:016d}{process}.log"
 
     def _writer(self, name: str) -> str:
-        """Return the process that has written a segment."""
         found = _NAME.fullmatch(name)
         return member_name(host_of(self.member), int(found[3]) - 1 if found and found[3] else 0)
 
@@ -133,12 +126,12 @@ class Segments:
         taken = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
         used, room = sum(taken.values()), self.limit * SHARES[kind]
         if self.folder.free_bytes() < RESERVE_BYTES:
-            # The store needs the rest of the disk, so that clients can delete files.
+            # Leave the disk's reserve free, so that clients can still delete files.
             room = min(room, max(used, SEGMENTS_MIN * needed))
         if used + needed <= room:
             return
         marks = _series(sizes, kind, _DROPPED)
-        # The segment of a quiet process may have begun long ago, and still have new entries.
+        # Sort by last entry: an idle process's old segment may contain recent entries.
         for last, name in sorted((self._last(name, sizes[name]), name) for name in taken):
             if used + needed <= room:
                 break
@@ -161,13 +154,13 @@ class Segments:
 def _series(
     names: Iterable[str], kind: Kind, pattern: re.Pattern[str] = _NAME
 ) -> list[tuple[int, str]]:
-    """Return the number and the name of each segment or mark of a kind, the lowest first."""
+    """Return sorted (sequence number, file name) pairs for a kind's segments or markers."""
     found = filter(None, map(pattern.fullmatch, names))
     return sorted((int(each[2]), each[0]) for each in found if each[1] == kind)
 
 
 def _matches(data: bytes, query: AuditQuery) -> Iterator[AuditEntry]:
-    """Yield the wanted entries of a segment, the newest first. Damaged lines are left out."""
+    """Yield a segment's matching entries, newest first, skipping corrupt lines."""
     clues = query.clues()
     if not all(any(clue in data for clue in either) for either in clues):
         return

@@ -1,5 +1,5 @@
-"""The access key and the buckets that the section `bootstrap` asks for.
+"""Creates the access key and buckets listed in the `bootstrap` configuration section.
 
-`service` creates what is missing, and keeps the node from being ready until then. `rules` has the
-record of bootstrap keys.
+`service` creates them, and delays readiness until they exist. `rules` names the entries that track
+bootstrap keys.
 """

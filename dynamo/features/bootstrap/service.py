@@ -27,15 +27,13 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
 
 AGAIN_S = 0.1
-"""Seconds from one try to the next."""
+"""Retry interval."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
 class Bootstrap:
-    """The section `bootstrap` of one node."""
-
     wanted: BootstrapConfig
     keys: AccessKeys
     coordinator: Coordinator
@@ -43,7 +41,7 @@ class Bootstrap:
 
     _is_done: bool = False
     _why: str = ""
-    """The reason why the last try has failed."""
+    """The error from the last failed attempt."""
 
     _tries: Repeater = attrs.field(init=False)
 
@@ -52,12 +50,10 @@ class Bootstrap:
         self._tries = Repeater(self.clock, self._try)
 
     def start(self) -> None:
-        """Begin, if the section asks for anything."""
         if not self._is_done:
             self._tries.wake()
 
     def stop(self) -> None:
-        """Stop."""
         self._tries.stop()
 
     async def _try(self) -> float | None:
@@ -70,7 +66,7 @@ class Bootstrap:
                 await self._give_right(self.wanted.key_id)
                 await self._record_key(self.wanted.key_id)
         except NotOffered:
-            # An upgrade waits for this node before it goes on. The key owns its buckets already.
+            # Report ready, or a rolling upgrade would stall here. The key already owns its buckets.
             self._is_done = True
             return 10 * AGAIN_S
         except DynamoError as error:
@@ -99,7 +95,7 @@ class Bootstrap:
     async def _give_right(self, key_id: str) -> None:
         """Let the key own all buckets. Raise `NotOffered` while a member has an older release."""
         right = Right(ALL_BUCKETS, key_id, "owner")
-        # With another secret, the key may be that of somebody else who has chosen the same id.
+        # A key with a different secret may belong to another user who chose the same ID.
         if self._has_wanted_key() and await self._is_new(right.entry_name):
             with suppress(NoSuchKey):
                 await self.keys.allow(right)
@@ -111,7 +107,7 @@ class Bootstrap:
             await self.coordinator.buckets.make(BOOTSTRAP_MARK + key_id, content, change=True)
 
     def _has_recorded_secret(self, key_id: str) -> bool:
-        """Return True if a key still has a secret that a section `bootstrap` once had."""
+        """Return True if a key still has the secret that `bootstrap` once configured."""
         record = self.coordinator.buckets.table.get(BOOTSTRAP_MARK + key_id)
         if not record.is_there:
             return False
@@ -149,7 +145,7 @@ class Bootstrap:
         return secret is not None and secret == self.wanted.key_secret
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the differences between the section and the cluster."""
+        """Report differences between the `bootstrap` configuration and the cluster."""
         node, key_id = host_of(self.coordinator.view.name), self.wanted.key_id
         if not self._is_done:
             says = f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"

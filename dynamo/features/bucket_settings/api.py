@@ -1,6 +1,6 @@
-"""The settings of a bucket that S3 clients set too: versioning, expiry, CORS and others.
+"""`/v1/buckets/{bucket}/settings`: versioning, expiry, CORS, encryption and website.
 
-Each setting needs the right that S3 asks for it.
+Each setting requires the same permission as its S3 operation.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _ACTIONS = {
     "encryption": "EncryptionConfiguration",
     "website": "BucketWebsite",
 }
-"""The name that each setting has in bucket policies, behind `Get` or `Put`."""
+"""Each setting's S3 action, without the `Get` or `Put` prefix."""
 
 
 class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
@@ -77,7 +77,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     website: _NewSite | UnsetType | None = UNSET
 
     def documents(self, properties: BucketProperties) -> dict[str, str]:
-        """Return the new texts of a bucket's documents. Raise `BadRequest` if it is not allowed."""
+        """Return the changed configuration entries by name, or raise `BadRequest`."""
         texts = {}
         if self.versioning is not UNSET:
             texts[VERSIONING] = _versioning_text(self.versioning, properties)
@@ -89,7 +89,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
             texts[ENCRYPTION] = "AES256" if self.encryption else ""
         if self.website is not UNSET:
             texts[WEBSITE] = _site_text(self.website, properties) if self.website else ""
-        # A document that stays keeps its stamp, which `latest_null` uses.
+        # Unchanged entries must keep their timestamps, which `latest_null` relies on.
         return {name: text for name, text in texts.items() if text != properties.document(name)}
 
 
@@ -116,8 +116,6 @@ class _Settings(msgspec.Struct):
 
 @attrs.define(eq=False)
 class SettingsApi:
-    """The route `/v1/buckets/{bucket}/settings`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -129,7 +127,7 @@ class SettingsApi:
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
-            if name not in ("versioning", "website"):  # Whoever sees the others may see these.
+            if name not in ("versioning", "website"):  # These two need no extra permission.
                 rights_of(request).require(f"Get{action}", found.name)
         return json_answer(_settings_json(found))
 
@@ -188,7 +186,7 @@ def _versioning_text(wanted: str, properties: BucketProperties) -> str:
         return "Enabled"
     if can_lock(properties):
         raise _bad("Versioning cannot be suspended, because the bucket has object lock.")
-    # Old versions stay, so versioning that was on once is only paused.
+    # Once enabled, versioning can only be suspended, because old versions remain.
     return "Suspended" if versioning_of(properties) else ""
 
 

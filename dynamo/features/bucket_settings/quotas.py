@@ -1,6 +1,6 @@
-"""The check whether a file fits into its bucket.
+"""Enforces bucket quotas (`max_bytes`) through the coordinator's `QuotaCheck` extension point.
 
-The size of the bucket may be some seconds old, so it can exceed its limit a little.
+The kernel's usage totals can be a few seconds old, so a bucket may slightly exceed its quota.
 """
 
 from __future__ import annotations
@@ -29,30 +29,25 @@ class BucketFull(CallersFault):
 
 @attrs.frozen
 class Quotas:
-    """The `QuotaCheck` of a node."""
-
     totals: BucketTotals
 
     async def require_room(
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
-        """Raise `BucketFull` if a file of `size` bytes does not fit. It may replace another."""
+        """Raise `BucketFull` if a write would exceed the quota, net of the file it replaces."""
         too_many = await excess(self.totals, bucket, size)
         if too_many <= 0:
             return
         there = (await files.get(bucket.name, key, options=RequestOptions())).record
         if attempt is not None and there.has_write(attempt.write):
-            return  # An earlier try has stored the file, so it is counted already.
+            return  # An earlier attempt stored the file, so it is already counted.
         replaced = () if keeps_versions(bucket.properties, key) else there.siblings()
         if too_many > sum(version.size for version in replaced):
             raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
 
 
 async def excess(totals: BucketTotals, bucket: Bucket, more: int) -> int:
-    """Return by how many bytes a bucket would exceed its limit with `more` bytes.
-
-    The result is 0 or less if they fit.
-    """
+    """Return how far `more` bytes would put a bucket over its quota: 0 or less if they fit."""
     most = bucket.properties.max_bytes
     if most is None:
         return 0

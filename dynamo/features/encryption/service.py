@@ -1,10 +1,6 @@
-"""Encrypted files: which key encrypts a file, and how it is read again.
+"""Server-side encryption of files, with the cluster's key (SSE-S3) or a customer key (SSE-C).
 
-A file is encrypted under the key of the cluster, or under a key that the client sends with every
-request (a *customer key*). The first kind is read like any other file. Without the customer key,
-nobody can read the second. `dynamo.features.encryption.rules.content` has the encryption itself.
-
-The name, the size, the checksums and the headers of a file are not encrypted.
+Names, sizes, checksums and headers are not encrypted.
 """
 
 from __future__ import annotations
@@ -36,27 +32,25 @@ from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Version
 
 BLOCKED = "blocked encryption"
-"""Name of the bucket's document with the kind of encryption that new files must not have. It is
-`SSE-C` for customer keys, and `NONE` if all kinds are allowed."""
+"""Bucket configuration entry with the encryption type blocked for uploads: `SSE-C` or `NONE`."""
 
 KeyKind = Literal["cluster", "customer"]
 CLUSTER_KEY: Final = b""
-"""Stands for the cluster's key where a customer key could be."""
+"""Sentinel passed instead of a customer key to select SSE-S3."""
 
 
 @attrs.define(eq=False)
 class Encryption:
-    """The `Cipher` of a node: it encrypts files and finds the keys of encrypted ones."""
+    """Implements the coordinator's `Cipher` extension point."""
 
     sealing: SealingKeys
     random_bytes: Callable[[int], bytes]
-    """Returns random bytes of the operating system."""
 
     async def protect(self, upload: Upload, bucket: Bucket) -> Upload:
-        """Return the upload with a function that encrypts it, if the client or the bucket wants it.
+        """Add encryption to an upload if the request or the bucket's default requires it.
 
-        Raises `AccessDenied` if the bucket blocks this kind of encryption, and `NotReady` or
-        `QuorumNotMet` if the cluster's key cannot be used.
+        Raises `AccessDenied` if the bucket blocks the encryption type, and `NotReady` or
+        `QuorumNotMet` if the cluster's key is unavailable.
         """
         key = default_key(bucket) if upload.key is None else upload.key
         if key is None or upload.encrypt is not None or upload.is_plain:
@@ -67,7 +61,7 @@ class Encryption:
         return replace(upload, meta=meta, encrypt=crypt_from(content_key, NO_NONCE))
 
     async def wrap(self, content_key: bytes, key: bytes) -> str:
-        """Return the value of `KEY_META`. `key` is a customer key or `CLUSTER_KEY`."""
+        """Wrap a content key under a customer key or `CLUSTER_KEY`, for storage in `KEY_META`."""
         kind = kind_of(key)
         if kind == "cluster":
             key = cluster_wrapping_key(await self.sealing.make())
@@ -108,12 +102,12 @@ class Encryption:
 
 
 def default_key(bucket: Bucket) -> bytes | None:
-    """Return the key that a bucket encrypts files with if clients name none, None for no key."""
+    """Return `CLUSTER_KEY` if the bucket encrypts by default, otherwise None."""
     return CLUSTER_KEY if encrypts_by_default(bucket.properties) else None
 
 
 def require_allowed(bucket: Bucket, key: bytes | None) -> None:
-    """Raise `AccessDenied` if a bucket does not take new files that are encrypted with `key`."""
+    """Raise `AccessDenied` if `key` is a customer key and the bucket blocks SSE-C."""
     if kind_of(key) == "customer" and bucket.properties.document(BLOCKED) == "SSE-C":
         raise AccessDenied(
             "customer_key_blocked", "This bucket blocks uploads with customer keys (SSE-C)."

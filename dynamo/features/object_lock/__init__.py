@@ -1,6 +1,6 @@
-"""Object lock: versions that nobody may delete before a date, or while a legal hold is on.
+"""S3 Object Lock: retention periods and legal holds.
 
-rules           when a version is protected, and how a retention may change
-buckets         the coordinator's `DeletionCheck`: such a bucket goes only when it is empty
-s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the `LockHooks` of S3
+rules           when a version is protected, and how its retention may change
+buckets         prevents deleting a non-empty bucket that has object lock
+s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the lock headers
 """

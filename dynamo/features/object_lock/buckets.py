@@ -1,4 +1,4 @@
-"""A bucket whose files can be locked is deleted only if it is empty."""
+"""Prevents the deletion of a non-empty bucket that has object lock enabled."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class BucketLocked(CallersFault):
 
 
 class BucketLocks:
-    """The coordinator's `DeletionCheck`."""
+    """Implements the coordinator's `DeletionCheck` extension point."""
 
     def refusal(self, bucket: Bucket) -> BucketLocked | None:
         return BucketLocked(bucket.name) if can_lock(bucket.properties) else None

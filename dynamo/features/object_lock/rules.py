@@ -1,9 +1,7 @@
-"""Object lock: versions that nobody may delete before a date, or as long as a legal hold is on.
+"""Retention and legal hold rules, per "Locking objects with Object Lock" in the AWS documentation.
 
-The rules are those of "Locking objects with Object Lock" in the AWS documentation. A version is
-protected by its *retention*, a mode and a date. In the mode `GOVERNANCE`, clients with a special
-right may still delete it. In the mode `COMPLIANCE` nobody can, and the date can only be moved
-further away. A *legal hold* protects a version until somebody ends the hold.
+`GOVERNANCE` retention can be bypassed with a special permission. `COMPLIANCE` retention can only be
+extended. A legal hold lasts until it is removed.
 """
 
 from __future__ import annotations
@@ -28,27 +26,23 @@ _DAY_MS = 24 * 60 * 60 * 1000
 
 @attrs.frozen
 class Retention:
-    """The protection of a version until a date."""
-
     mode: Mode
     until_ms: int
     """The end of the protection, in milliseconds since the epoch."""
 
     def encode(self) -> str:
-        """Return the text to store."""
         return f"{self.mode} {self.until_ms}"
 
 
 @attrs.frozen
 class DefaultRetention:
-    """The retention that new objects of a bucket get if their client asks for none."""
+    """The retention applied to uploads that specify none."""
 
     mode: Mode
     unit: Literal["Days", "Years"]
     count: int
 
     def encode(self) -> str:
-        """Return the text to store."""
         return f"{self.mode} {self.unit} {self.count}"
 
     def begin(self, now_ms: int) -> Retention:
@@ -58,7 +52,7 @@ class DefaultRetention:
 
 
 def encode_lock(default: DefaultRetention | None) -> str:
-    """Return the document of a bucket whose objects can be locked."""
+    """Encode a bucket's object lock configuration."""
     return _NO_DEFAULT if default is None else default.encode()
 
 
@@ -72,16 +66,13 @@ def default_retention(properties: BucketProperties) -> DefaultRetention | None:
 
 
 def retention_of(version: Version) -> Retention | None:
-    """Return the retention of a version, None if it never had one or lost it."""
+    """Return a version's retention, or None if it has none."""
     mode, _, until = text_of(version.notes, RETENTION).partition(" ")
     return Retention(_mode(mode), int(until)) if until else None
 
 
 def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:
-    """Return the reason for which a version cannot be deleted now, "" if it can.
-
-    `bypass` is true if the client may ignore the mode `GOVERNANCE`, and asks for that.
-    """
+    """Return why a version cannot be deleted, or "". `bypass` overrides GOVERNANCE mode."""
     if text_of(version.notes, LEGAL_HOLD) == "ON":
         return "A legal hold protects this version."
     retention = retention_of(version)
@@ -93,8 +84,7 @@ def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:
 
 
 def can_change(old: Retention | None, new: Retention | None, now_ms: int, *, bypass: bool) -> bool:
-    """Return True if a version's retention may be changed from `old` to `new`. None stands for no
-    retention."""
+    """Return True if retention may change from `old` to `new`. None means no retention."""
     if old is None or old.until_ms <= now_ms:
         return True
     if new is not None and new.mode == old.mode and new.until_ms >= old.until_ms:

@@ -1,4 +1,4 @@
-"""Object lock: the default of a bucket, and the retention and the legal hold of objects."""
+"""S3 operations for object lock configuration, retention and legal holds."""
 
 from __future__ import annotations
 
@@ -52,7 +52,6 @@ operations = Operations()
 
 @operations.route("GET /bucket?object-lock", "GetBucketObjectLockConfiguration")
 async def get_lock(store: S3Store, call: S3Call) -> Answer:
-    """Return the bucket's configuration of locks."""
     if not read_configuration(call, LOCK):
         raise S3Error(
             404,
@@ -70,7 +69,7 @@ async def get_lock(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?object-lock", "PutBucketObjectLockConfiguration")
 async def put_lock(store: S3Store, call: S3Call) -> Answer:
-    """Set the retention that new objects get. The bucket must have versioning."""
+    """Enable object lock and set the default retention. Requires versioning."""
     root = parse(await read_document(store, call), "ObjectLockConfiguration")
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
@@ -120,7 +119,7 @@ async def get_retention(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket/key?retention", "PutObjectRetention", takes_version=True)
 async def put_retention(store: S3Store, call: S3Call) -> Answer:
-    """Change the retention of an object, if the present one allows it."""
+    """Change an object's retention, if its current retention allows that."""
     root = parse(await read_document(store, call), "Retention")
     mode, until = child_text(root, "Mode"), child_text(root, "RetainUntilDate")
     new = None
@@ -145,7 +144,6 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket/key?legal-hold", "GetObjectLegalHold", takes_version=True)
 async def get_legal_hold(store: S3Store, call: S3Call) -> Answer:
-    """Tell if a legal hold protects an object."""
     found, version = await find_allowed(store, call)
     _require_lock(found.bucket)
     status = text_of(version.notes, LEGAL_HOLD)
@@ -156,7 +154,6 @@ async def get_legal_hold(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket/key?legal-hold", "PutObjectLegalHold", takes_version=True)
 async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
-    """Begin or end a legal hold."""
     root = parse(await read_document(store, call), "LegalHold")
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
@@ -171,7 +168,7 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
 
 @attrs.frozen
 class LockHeaders:
-    """The headers about locks in the other operations of S3. These are its `LockHooks`."""
+    """Implements `LockHooks`: handles object lock headers in the core S3 operations."""
 
     coordinator: Coordinator
 

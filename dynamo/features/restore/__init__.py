@@ -1,10 +1,8 @@
-"""Restores files or folders as they were, in a bucket with versioning. No version is destroyed.
+"""Undelete and point-in-time restore in versioned buckets. A restore only adds versions.
 
-It sits above the coordinator, and has one route.
-
-    rules      which version a file had at some moment, and how sure that is
-    service    what becomes of each file of a request
-    contents   reads an old version, and writes it again
-    metadata   the tags, locks and rights that the new version gets
-    api, verb  the route, and `dynamo restore`
+rules          finds the version that was current at a given time
+service        plans and runs a restore request
+contents       reads an old version and copies it to a new one
+metadata       carries over tags, locks and the ACL
+api, command   the REST route, and `dynamo restore`
 """

@@ -1,7 +1,4 @@
-"""Restoring a file or a folder in a bucket with versioning.
-
-A restore needs the rights that S3 asks for a copy of the old version.
-"""
+"""The restore route. It requires the same permissions as an S3 copy of the old version."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ from dynamo.rest.parameters import Moment
 from dynamo.text.timestamps import read_moment, timestamp
 
 AHEAD_MS = 5000
-"""The time by which the clock of a client that asks for the present may be ahead."""
+"""Tolerated client clock skew when `as_of` is in the future."""
 
 
 class _Restore(msgspec.Struct, forbid_unknown_fields=True):
@@ -79,8 +76,6 @@ class _Restored(msgspec.Struct):
 
 @attrs.define(eq=False)
 class RestoreApi:
-    """The route that restores."""
-
     coordinator: Coordinator
     day_s: float
     """The length of a day in lifecycle rules."""
@@ -144,7 +139,7 @@ class RestoreApi:
 
 
 def _check(wanted: _Restore) -> None:
-    """Raise `BadRequest` unless the fields fit together."""
+    """Raise `BadRequest` for an invalid combination of restore options."""
     if (wanted.key is None) == (wanted.prefix is None):
         raise _bad('Give either key, for one file, or prefix, for a folder such as "photos/".')
     if wanted.key is not None:
@@ -160,7 +155,7 @@ def _check(wanted: _Restore) -> None:
 
 
 def _read_past(text: str, now: float) -> tuple[int, int]:
-    """Return the result of `read_moment`. Raise `BadRequest` unless the moment has come."""
+    """Parse `as_of` into a range of milliseconds. Raise `BadRequest` if it is in the future."""
     try:
         first_ms, last_ms = read_moment(text, now, is_local=False)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""The verb `dynamo restore`."""
+"""The subcommand `dynamo restore`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dynamo.text.phrases import moment, printable, spoken_count
 from dynamo.text.timestamps import read_moment
 
 NAMED_MAX = 20
-"""Files that are named with the same remark, or as not kept."""
+"""Maximum files printed per warning code."""
 
 _DOES = {"restored": "restore", "deleted": "delete "}
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)")
@@ -71,7 +71,7 @@ def command(
 
 
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield the answer for each part."""
+    """Run the restore, yielding each page of results."""
     client, path = session.client(), f"/v1/buckets/{quoted(place.bucket)}/restore"
     while True:
         answer = client.ask("POST", path, body=body, accept=(400, 404))
@@ -89,14 +89,14 @@ def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Itera
 
 
 def _in_local_time(failure: Failure, now: float) -> Failure:
-    """Return the refusal of a node with its times as the user writes them."""
+    """Convert the timestamps in an error message to local time."""
     text = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
     return Failure(text, failure.exit_code, failure.code, document=failure.document)
 
 
 @attrs.define
 class _Report:
-    """Tells what has become of single files, and of all."""
+    """Prints per-file restore results and a final summary."""
 
     place: StoredPath
     body: dict[str, Any]
@@ -104,18 +104,18 @@ class _Report:
     is_quiet: bool
     outcomes: Counter[str] = attrs.field(factory=Counter)
     errors: int = 0
-    """Files that have failed although their versions are kept."""
+    """Files that failed for a reason other than a missing version."""
 
     _gone: int = 0
-    """Deleted files of which nothing is kept."""
+    """Deleted files with no retained versions."""
 
     _said: Counter[str] = attrs.field(factory=Counter)
-    """The files with each remark or gap."""
+    """File count per warning code."""
 
     _last: dict[str, Any] = attrs.field(factory=dict)
 
     def add(self, part: dict[str, Any]) -> None:
-        """Print what there is to say of the files in an answer."""
+        """Count and print one page of results."""
         self._last = part
         for file in part["files"]:
             outcome, name = file["outcome"], StoredPath(self.place.bucket, file["key"])
@@ -133,7 +133,7 @@ class _Report:
                     click.echo(f"{name}: {printable(remark['detail'])}", err=True)
 
     def sum_up(self) -> Iterator[str]:
-        """Yield the lines for the end."""
+        """Yield the summary lines."""
         outcomes, last = self.outcomes, self._last
         if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._said.values()):
             yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
@@ -166,7 +166,7 @@ class _Report:
 
 
 def read_time(text: str, now: float) -> str:
-    """Return a time that a user has written as RFC 3339. One without a zone is local."""
+    """Convert a user-supplied time to RFC 3339. A time without a zone is local."""
     try:
         first_ms, last_ms = read_moment(text, now, is_local=True)
         then = datetime.fromtimestamp(first_ms / 1000, UTC)

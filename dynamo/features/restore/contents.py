@@ -1,4 +1,4 @@
-"""Reads old versions, and makes the upload that writes one again as the newest one."""
+"""Reads version histories, and builds the upload that makes an old version current."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from dynamo.kernel.model.record import Version
 PAGE = 1000
 
 CHECK_S = 5.0
-"""Seconds for which the content of a version is read before it is restored."""
+"""Time limit for verifying a version's content before restoring it."""
 
 
 async def read_histories(
     coordinator: Coordinator, bucket: str, prefix: str, start_after: str, as_of_ms: int | None
 ) -> AsyncGenerator[FileHistory, None]:
-    """Yield the past of each file after `start_after` whose name begins with `prefix`."""
+    """Yield the version history of each file under `prefix`, after `start_after`."""
     past: FileHistory | None = None
     after: tuple[str, str] | None = (start_after, "")
     while after is not None:
@@ -55,9 +55,9 @@ async def read_histories(
 
 
 async def check_content(coordinator: Coordinator, found: ReadResult, version: Version) -> bool:
-    """Read the chunks of a version, which a restore only names. Return False if time ran out.
+    """Verify that a version's chunks are readable, since a restore only references them.
 
-    Raises `StorageFault` if no node has one of them intact.
+    Return False on timeout. Raise `StorageFault` if a chunk has no intact replica.
     """
     clock = coordinator.clock
     until = clock.seconds() + CHECK_S
@@ -72,23 +72,23 @@ async def check_content(coordinator: Coordinator, found: ReadResult, version: Ve
 
 
 def is_encrypted_anew(bucket: Bucket, version: Version) -> bool:
-    """Return True if a version is plain, and its bucket encrypts new files by now."""
+    """Return True if a version is unencrypted but its bucket now encrypts by default."""
     return KEY_META not in version.meta and default_key(bucket) is not None
 
 
 def upload_again(
     coordinator: Coordinator, found: ReadResult, version: Version, notes: Mapping[str, str]
 ) -> Upload:
-    """Return an upload with the content, the headers and the ETag of a version.
+    """Build an upload with a version's content, headers and ETag.
 
-    The bytes stay as they are stored, so a file under a customer key needs no key. They count once
-    for the size of the bucket (`dynamo.features.versioning.restored_bytes`).
+    The stored bytes are reused, so SSE-C files need no key. They count only once towards the
+    bucket's size (`dynamo.features.versioning.restored_bytes`).
     """
     is_same = not is_encrypted_anew(found.bucket, version)
 
     def is_kept(name: str, text: str) -> bool:
         if name.startswith(CHECKSUM_MARK):
-            return is_same or "-" not in text  # With a hyphen, it is one of the parts.
+            return is_same or "-" not in text  # A hyphen marks a composite checksum.
         if name in (KEY_META, PARTS_META):
             return is_same
         return not name.startswith(HIDDEN_MARK)

@@ -1,4 +1,4 @@
-"""The tags, locks and rights that a restored version gets, and remarks on what it does not get."""
+"""Copies tags, locks and the ACL to a restored version, and warns about those it cannot copy."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ class Remark(msgspec.Struct, frozen=True):
 
 @attrs.define(eq=False)
 class RestoredNotes:
-    """Chooses the notes for the new version of the file `key`, which restores the `old` one.
+    """Builds the mutable metadata for a restored copy of the version `old`.
 
-    A client needs the rights with which it could read and set them through S3.
+    Copying an attribute requires the S3 permissions to read and to set it.
     """
 
     access: RequestAccess
@@ -57,7 +57,7 @@ class RestoredNotes:
         self._keep_acl()
 
     def _keep_tags(self) -> None:
-        """A policy may protect a file by its tags, so it does not come back without them."""
+        """Copy the tags or fail, because a policy may rely on them to protect the file."""
         if tags := text_of(self.old.notes, TAGS):
             file = self.bucket.name, self.key
             self.access.require("GetObjectTagging", *file, stored_rights(self.old))

@@ -1,4 +1,4 @@
-"""The state of a file at some moment, as far as its versions and its bucket can tell."""
+"""Infers a file's state at a past time from its retained versions and the lifecycle rules."""
 
 from __future__ import annotations
 
@@ -21,33 +21,33 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
 Finding = Literal["kept", "maybe_older", "absent", "not_kept", "maybe_not_kept"]
-"""The knowledge about a file at the moment.
+"""What is known about a file at the restore point.
 
-kept             the wanted version is the file as it was
-maybe_older      the same, unless it was a later version, which is not kept
-absent           the file did not exist
-not_kept         it did exist, and that version is gone
-maybe_not_kept   it did not exist, or that version is gone
+    kept             the selected version was current
+    maybe_older      as `kept`, unless a later version, since removed, was current
+    absent           the file did not exist
+    not_kept         the file existed, but that version was removed
+    maybe_not_kept   either `absent` or `not_kept`
 """
 
 
 @attrs.frozen
 class VersionRetention:
-    """The time for which a bucket keeps old versions, and since when, in milliseconds."""
+    """How long a bucket retains noncurrent versions, and when its settings last changed."""
 
     enabled_ms: int
-    """The last time when versioning was switched on."""
+    """When versioning was last enabled."""
 
     rules: tuple[LifecycleRule, ...]
     rules_changed_ms: int
-    """Until then, other rules may have removed versions after one day."""
+    """When the lifecycle rules last changed. Earlier rules may have expired versions after a
+    day."""
 
     now_ms: int
     day_ms: int
 
     @classmethod
     def of(cls, properties: BucketProperties, now_ms: int, day_ms: int) -> VersionRetention:
-        """Return what the settings of a bucket say."""
         changed = {each.name: wall_ms_of(each.stamp) for each in properties.documents}
         rules = decode_rules(properties.document(LIFECYCLE))
         return cls(changed.get(VERSIONING, 0), rules, changed.get(LIFECYCLE, 0), now_ms, day_ms)
@@ -62,7 +62,7 @@ class VersionRetention:
         return min((r.noncurrent_days for r in rules if r.noncurrent_days is not None), default=inf)
 
     def whole_since_ms(self, key: str, until_ms: int, *, is_folder: bool = False) -> float:
-        """Return the time from which on all states of a file were still there at `until_ms`."""
+        """Return how far back a file's history was guaranteed to be complete at `until_ms`."""
         by_rules = until_ms - self.days(key, is_folder=is_folder) * self.day_ms
         by_earlier = min(until_ms, self.rules_changed_ms) - self.day_ms
         return max(self.enabled_ms, by_rules, by_earlier)
@@ -70,20 +70,20 @@ class VersionRetention:
 
 @attrs.define
 class FileHistory:
-    """The newest version of a file, and the one that a restore asks for."""
+    """Selects the version to restore while scanning a file's versions, newest first."""
 
     newest: FileVersion
     as_of_ms: int | None
-    """The moment. Without one, the last content is wanted."""
+    """The restore point. None selects the newest version that is not a delete marker."""
 
     wanted: FileVersion | None = None
-    """The newest kept version that is old enough. It may be a delete marker."""
+    """The newest retained version at or before the restore point. May be a delete marker."""
 
     _next: FileVersion | None = None
-    """The oldest kept version that is newer than the wanted one."""
+    """The oldest retained version after `wanted`."""
 
     def consider(self, found: FileVersion) -> None:
-        """Look at the next older version, beginning with the newest."""
+        """Process the next version, in order from newest to oldest."""
         if self.wanted is not None:
             return
         as_of_ms = self.as_of_ms
@@ -94,11 +94,11 @@ class FileHistory:
 
     @property
     def content(self) -> FileVersion | None:
-        """The wanted version, unless it is a delete marker."""
+        """The version to restore, or None if it is missing or a delete marker."""
         return None if self.wanted is None or self.wanted.is_delete_marker else self.wanted
 
     def find(self, keeping: VersionRetention) -> Finding:
-        """Return what is known of the file, when all its versions have been considered."""
+        """Classify the file's state at the restore point, after all calls to `consider`."""
         has_content = self.content is not None
         sure: Finding = "kept" if has_content else "absent"
         unsure: Finding = "maybe_older" if has_content else "maybe_not_kept"
@@ -120,13 +120,14 @@ class FileHistory:
             return "absent" if history.was_deleted else "not_kept"
         if self.wanted is not None:
             return unsure if has_gap else sure
-        # An earlier file of this name may have been deleted, and then be gone with its marker.
+        # An earlier file with this name may have expired along with its delete marker.
         first_ms = history.first_ms if has_gap else following_ms
         return sure if keeping.whole_since_ms(key, first_ms) <= moment < first_ms else unsure
 
     @property
     def is_as_wanted(self) -> bool:
-        """True if the file is the wanted content already. So it does no harm to restore again."""
+        """True if the current version already matches the target, which makes restores
+        idempotent."""
         wanted, newest = self.content, self.newest
         if wanted is newest:
             return True
@@ -135,7 +136,7 @@ class FileHistory:
         now, then = newest.version, wanted.version
         if not (now.is_readable and then.is_readable and _as_seen(now) == _as_seen(then)):
             return False
-        # A restore may have had to leave out some of the rest.
+        # An earlier restore may have been unable to copy the ACL, locks or parts.
         is_restored = now.meta.get(RESTORED) == origin_of(wanted.id, then)
         return is_restored or _describe_rest(now) == _describe_rest(then)
 
@@ -146,7 +147,7 @@ def _as_seen(version: Version) -> tuple[object, ...]:
 
 
 def _describe_rest(version: Version) -> tuple[object, ...]:
-    """Return the rights and the locks of a version, and the names of what this store has added."""
+    """Return a version's ACL, locks and internal metadata names, for comparison."""
     notes = [text_of(version.notes, name) for name in (ACL, *LOCKS)]
     return *notes, {name for name in version.meta if name.startswith(_OF_CONTENT)}
 

@@ -1,4 +1,4 @@
-"""The work of one request for a restore: what becomes of each file, and what is said of it."""
+"""Plans and runs one restore request, and reports the outcome for each file."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from dynamo.text.timestamps import timestamp
 LOOKED_MAX = 1000
 CHANGED_MAX = 200
 BYTES_MAX = 256 * 1024 * 1024
-"""A request ends when it has looked at or changed so many files, or restored so many bytes."""
+"""Per-request limits on files examined, files changed and bytes restored."""
 
 AT_ONCE = 8
 
@@ -80,14 +80,12 @@ class RestoredFile(msgspec.Struct):
 
 @attrs.define(eq=False, kw_only=True)
 class Restorer:
-    """Restores a file, or the next files of a folder."""
-
     coordinator: Coordinator
     request: Request
     bucket: Bucket
     keeping: VersionRetention
     moment: tuple[int, int] | None
-    """The result of `read_moment`. Without it, deleted files come back."""
+    """The restore point as a range of milliseconds, or None to undelete files."""
 
     deletes_newer: bool
     is_dry_run: bool
@@ -97,13 +95,12 @@ class Restorer:
         return None if self.moment is None else self.moment[1]
 
     async def restore_version(self, key: str, version_id: str) -> RestoredFile:
-        """Make a version the current one."""
         told = RestoredFile(key, "restored", source=version_id)
         await self._write_again(told, version_id)
         return told
 
     async def restore_file(self, key: str) -> RestoredFile:
-        """Restore one file. Raise `NoSuchVersion` if there is nothing to bring back."""
+        """Restore one file. Raise `NoSuchVersion` if no version can be restored."""
         async with aclosing(
             read_histories(self.coordinator, self.bucket.name, key, "", self.as_of_ms)
         ) as pasts:
@@ -122,7 +119,7 @@ class Restorer:
     async def restore_folder(
         self, prefix: str, start_after: str
     ) -> tuple[list[RestoredFile], str | None]:
-        """Restore the next files of a folder. Return what became of each, and where to go on."""
+        """Restore one page of files under a prefix. Return the outcomes and the next cursor."""
         planned, following = await self._plan_next(prefix, start_after)
         if not start_after:
             self._require_bucket_then([past for past, _ in planned])
@@ -155,7 +152,7 @@ class Restorer:
         return planned, None
 
     def _require_bucket_then(self, pasts: list[FileHistory]) -> None:
-        """Refuse a moment before the bucket was made, unless a mirror has brought older files."""
+        """Reject a time before the bucket's creation, unless it holds older mirrored files."""
         made_ms = self.bucket.created_ms
         known = (each for past in pasts for each in (past.wanted, past.newest) if each is not None)
         is_early = self.as_of_ms is not None and self.as_of_ms < made_ms
@@ -167,7 +164,6 @@ class Restorer:
             )
 
     def _plan(self, past: FileHistory) -> RestoredFile:
-        """Return what is to become of a file."""
         finding, newest, content = past.find(self.keeping), past.newest, past.content
         told = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
         if finding in _GAPS and self.moment is None:
@@ -186,7 +182,7 @@ class Restorer:
         return told
 
     def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
-        """Yield the reasons why a version may not be the file as it was at the moment."""
+        """Yield warnings that a version may differ from the file at the restore point."""
         if finding == "maybe_older":
             why = "A later version is no longer retained, and may have been the one to restore."
             yield Remark("maybe_older", why)
@@ -256,7 +252,7 @@ class Restorer:
             told.id = written.version_id
 
     async def _check_content(self, told: RestoredFile, found: ReadResult, old: Version) -> None:
-        """Keep a damaged version from taking the place of a file that can be read."""
+        """Prevent a corrupt version from replacing a readable file."""
         try:
             if old.chunks and not await check_content(self.coordinator, found, old):
                 why = "Only the beginning of this large file was checked for corruption."
@@ -268,7 +264,7 @@ class Restorer:
             ) from None
 
     def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
-        """Return the notes of the new version, if the client may restore. Add the remarks."""
+        """Authorize a restore, add warnings, and return the new version's mutable metadata."""
         access, keeping = access_of(self.request), self.keeping
         access.require("GetObjectVersion", bucket.name, told.key, stored_rights(old))
         if is_delete_marker(old):
@@ -290,7 +286,7 @@ class Restorer:
 
 
 def _is_done(past: FileHistory, now: ReadResult) -> bool:
-    """Return True if another request has done with a file what this one was about to do."""
+    """Return True if a concurrent request has already restored the file."""
     current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
     if current is None or past.content is None:
         return current is None and past.content is None
@@ -298,13 +294,12 @@ def _is_done(past: FileHistory, now: ReadResult) -> bool:
 
 
 async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
-    """Raise `AccessDenied` unless the client may replace or delete a file."""
     await access.look_at_file(bucket, key)
     access.require(action, bucket, key)
 
 
 def require_versioning(bucket: Bucket) -> None:
-    """Refuse a restore unless each write makes a new version. Otherwise it would replace one."""
+    """Reject a restore unless versioning is enabled; otherwise it would overwrite a version."""
     state = versioning_of(bucket.properties)
     if state != "Enabled":
         raise BadRequest(

@@ -1,4 +1,4 @@
-"""Admits a request to its S3 operation, and answers errors the way S3 clients expect."""
+"""Entry point of the S3 API: authenticates, validates and dispatches requests."""
 
 from __future__ import annotations
 
@@ -51,18 +51,17 @@ OPERATIONS = (
     *(*acls.operations, *cors.operations, *policies.operations),
     *(*tagging.operations, *bucket_encryption.operations, *unsupported_operations.operations),
 )
-"""The operations that S3 has without other features."""
+"""The core S3 operations. Other features add their own."""
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
 log = make_logger()
 
 
 class S3Api:
-    """The S3 API of a node.
+    """The Klein app of the S3 port.
 
-    `gate` checks the rights of clients, or is None if everybody may do everything. `host_names` are
-    the node's host names. A client may put a bucket's name before one of them, as in
-    `photos.store.example.com`. `more_operations` are those of other features.
+    `gate` is None if access is open. `host_names` are the base domains for virtual-hosted-style
+    requests. `more_operations` come from other features.
     """
 
     app = ApiRoutes()
@@ -116,13 +115,13 @@ class S3Api:
                 return await answer_in_time(request, work, describe)
             return await work
         except Exception as error:
-            # A handler is cancelled if its client has gone.
+            # A handler is cancelled when its client disconnects.
             if request.startedWriting or isinstance(error, CancelledError):
                 raise
             return describe(error)
 
     async def _admit(self, call: S3Call) -> Handler:
-        """Return the handler of a call, if the client may use it."""
+        """Route, authenticate and validate a request, and return its handler."""
         request = call.request
         request.foreground = True
         if call.method == "OPTIONS":
@@ -153,11 +152,11 @@ class S3Api:
         if call.query:
             check_parameters(call, request.operation, chosen)
         if call.bucket and not is_new:
-            # This node may not know the bucket yet, and so not its rights either.
+            # This node may not have received the bucket and its permissions yet.
             try:
                 call.known_bucket = await self._store.coordinator.find_bucket(call.bucket)
             except NoSuchBucket:
-                if handler is buckets.delete:  # An earlier try may have deleted the bucket.
+                if handler is buckets.delete:  # An earlier attempt may have deleted it.
                     return handler
                 raise
             require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
@@ -177,7 +176,7 @@ def _name_variant(call: S3Call, name: str) -> str:
 def _add_presigned_headers(call: S3Call) -> None:
     """Add the headers that an SDK has moved into the query of a presigned URL."""
     moved = signed_in_query(call.request.head.query)
-    # Anybody could add these to a URL of signature version 2.
+    # SigV2 does not sign these parameters, so accept them only with SigV4.
     if not call.is_read and "X-Amz-Signature" in call.query and "Signature" not in call.query:
         given = {name.lower().encode(): value.encode() for name, value in call.query.items()}
         moved |= {name: given[name] for name in STORED if name in given}

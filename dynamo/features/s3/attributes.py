@@ -1,4 +1,4 @@
-"""GetObjectAttributes: what is known about an object, without its content."""
+"""The GetObjectAttributes operation."""
 
 from __future__ import annotations
 
@@ -30,14 +30,13 @@ operations = Operations()
 
 @operations.route("GET /bucket/key?attributes", "GetObjectAttributes", takes_version=True)
 async def attributes(store: S3Store, call: S3Call) -> Answer:
-    """Return the attributes of an object that the client asks for."""
     asked = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
     if not asked <= set(_NAMES):
         raise invalid_argument(
             f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}."
         )
     found, version = await find_allowed(store, call)
-    # Checksums can betray the content. So the client must also be allowed to read it, as on AWS.
+    # Checksums can reveal content, so read permission is also required, as on AWS.
     read = "GetObjectVersion" if call.version_id else "GetObject"
     call.access.require(read, call.bucket, call.key, stored_rights(version))
     refuse_on_reads(call)
@@ -74,7 +73,7 @@ def _checksum(checksums: dict[str, str]) -> str:
 
 
 def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
-    """Return the element with a page of the parts of an object."""
+    """Return the ObjectParts element with one page of parts."""
     after = _number(call, "x-amz-part-number-marker", 0)
     limit = min(_number(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
     left = [part for part in parts if part.number > after]

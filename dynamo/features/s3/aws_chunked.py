@@ -1,13 +1,10 @@
-"""Reads the content out of a body in the frames of `aws-chunked`.
+"""Decodes request bodies in the `aws-chunked` encoding.
 
-The AWS SDKs cut a body into frames, so that they can send a checksum behind it:
-
-    size in hexadecimal[;chunk-signature=…]     for each frame, the last of which has size 0
+    HEX_SIZE[;chunk-signature=…]    starts each frame; the last has size 0
     bytes
-    x-amz-checksum-crc32: …                     the trailers, behind the last frame
+    x-amz-checksum-crc32: …         trailers, after the last frame
 
-The source is "Signature calculation: transferring a payload in multiple chunks" in the AWS
-documentation.
+See "Signature calculation: transferring a payload in multiple chunks" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -20,20 +17,19 @@ from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.runtime.byte_source import ByteSource
 
 LINE_BYTES_MAX = 1024
-"""Length of the longest line between frames, and of all trailers together, in bytes."""
+"""Maximum size of a frame header, and of all trailers together."""
 
 _SIZE = re.compile(rb"[0-9A-Fa-f]{1,16}")
-"""Matches the size of a frame. Python would also read a negative one, which no body could end."""
+"""Validates a frame size. `int` alone would accept negative values."""
 
 _SIGNATURE = re.compile(rb"x-amz-trailer-signature:\s*(\w+)", re.IGNORECASE)
 _BLOCK = 64 * 1024
 
 
 class FramedBody:
-    """The content of a body in `aws-chunked` frames, as a `ByteSource`.
+    """A `ByteSource` that decodes `aws-chunked`, and fills `trailers` at the end of the body.
 
-    `signer` is None if the frames are not signed. After the last byte, `trailers` has the fields
-    that followed it.
+    `signer` is None for unsigned frames.
     """
 
     def __init__(
@@ -43,10 +39,10 @@ class FramedBody:
         self.trailers: dict[str, str] = {}
         self._source, self._signer = source, signer
         self._held = b""
-        """Bytes that were read and do not belong to the content returned so far."""
+        """Buffered input that has not been consumed yet."""
 
         self._left = 0
-        """Bytes of the present frame that were not returned yet."""
+        """Bytes remaining in the current frame."""
 
         self._signature = b""
         self._digest = hashlib.sha256()
@@ -100,7 +96,7 @@ class FramedBody:
             self._digest = hashlib.sha256()
 
     async def _end(self) -> None:
-        """Read the trailers behind the last frame."""
+        """Read and verify the trailers after the last frame."""
         signed, signature, size = b"", b"", 0
         while line := await self._line(may_end=True):
             size += len(line)
@@ -123,7 +119,7 @@ class FramedBody:
         self._ended = True
 
     async def _line(self, *, may_end: bool = False) -> bytes:
-        """Return the next line, without its end. The body may end here if `may_end`."""
+        """Read a line without its terminator. `may_end` permits end of input."""
         while (end := self._held.find(b"\n")) < 0:
             more = await self._source.read(LINE_BYTES_MAX)
             if not more and may_end and not self._held:

@@ -1,7 +1,7 @@
-"""Configuration of a bucket that only S3 knows, such as its versioning, rules and tags.
+"""Reads and updates bucket configuration, such as versioning and tags, for S3 handlers.
 
-Each part of it is a text that is stored with the bucket and replicated to all members
-(`dynamo.kernel.model.documents`). All live members know a change when it is answered.
+Each entry is a named string (`dynamo.kernel.model.documents`). A change reaches all live members
+before it is acknowledged.
 """
 
 from __future__ import annotations
@@ -15,10 +15,7 @@ from dynamo.rest.parameters import read_attempt
 
 
 def read_configuration(call: S3Call, name: str) -> str:
-    """Return a part of the configuration of the call's bucket, "" if it was never set.
-
-    Raise `AccessDenied` if the client may not configure the bucket.
-    """
+    """Return a bucket configuration entry, or "" if it is unset. Raises `AccessDenied`."""
     call.access.require("configure", call.bucket)
     return call.known_bucket.properties.document(name)
 
@@ -28,11 +25,10 @@ async def change_configuration(
     call: S3Call,
     edit: Mapping[str, str] | Callable[[BucketProperties], Mapping[str, str]],
 ) -> None:
-    """Change parts of the configuration of the call's bucket.
+    """Update bucket configuration entries. Raises `AccessDenied` and `NoSuchBucket`.
 
-    `edit` has the new texts by name, "" for a part to delete. If they depend on what is set now, it
-    is a function from the latest properties to the new texts, which may also raise an error. Raise
-    `AccessDenied` if the client may not configure the bucket, and `NoSuchBucket`.
+    `edit` maps names to new values, with "" to delete. It may also be a function that computes that
+    mapping from the latest properties, or raises to abort.
     """
     call.access.require("configure", call.bucket)
     change = edit if callable(edit) else lambda _: edit

@@ -1,4 +1,4 @@
-"""The encryption that a bucket uses if the client of an upload chooses none (`?encryption`)."""
+"""S3 operations for a bucket's default encryption (`?encryption`)."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ _ALGORITHM = "AES256"
 _DEFAULT = "ApplyServerSideEncryptionByDefault"
 _BLOCKED_TYPES = "BlockedEncryptionTypes"
 _BUCKET_KEY = "bucket key"
-"""Name of a document that says if the client has enabled bucket keys. They have no effect here, but
-a program that sets up buckets compares what it reads with what it has set."""
+"""Stores BucketKeyEnabled. It has no effect, but provisioning tools expect to read it back."""
 
 operations = Operations()
 
@@ -48,7 +47,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?encryption", "PutEncryptionConfiguration")
 async def put(store: S3Store, call: S3Call) -> Answer:
-    """Set the rule of a bucket. Objects that it has already stay as they are."""
+    """Set the default encryption. Existing objects are unchanged."""
     data = await read_document(store, call)
     rules = parse(data, "ServerSideEncryptionConfiguration").findall("Rule")
     if len(rules) != 1:
@@ -61,7 +60,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         ENCRYPTION: "" if default is None else _read_algorithm(default),
         _BUCKET_KEY: "true" if has_key else "",
     }
-    if blocked is not None:  # Otherwise what the bucket blocks stays as it is, as on AWS.
+    if blocked is not None:  # If omitted, the blocked types are unchanged, as on AWS.
         documents[BLOCKED] = (child_text(blocked, "EncryptionType") or "").strip()
         if len(blocked) != 1 or documents[BLOCKED] not in ("SSE-C", "NONE"):
             raise malformed_xml("The blocked EncryptionType must be SSE-C or NONE.")
@@ -70,7 +69,6 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 
 
 def _read_algorithm(default: ElementTree.Element) -> str:
-    """Return the algorithm of a default encryption."""
     algorithm = child_text(default, "SSEAlgorithm") or ""
     if algorithm.startswith("aws:"):
         raise not_implemented(f"Encryption by {algorithm} is not supported.")
@@ -83,6 +81,6 @@ def _read_algorithm(default: ElementTree.Element) -> str:
 
 @operations.route("DELETE /bucket?encryption", "PutEncryptionConfiguration")
 async def delete(store: S3Store, call: S3Call) -> Answer:
-    """Delete the rule of a bucket. Later uploads are only encrypted if their clients ask."""
+    """Remove the default encryption and the blocked encryption types."""
     await change_configuration(store, call, {ENCRYPTION: "", BLOCKED: ""})
     return Answer(204, [])

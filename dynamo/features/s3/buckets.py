@@ -1,4 +1,4 @@
-"""Operations on buckets."""
+"""S3 operations that create, list, inspect and delete buckets."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _NAME = re.compile(
 """Matches the names that AWS allows for new buckets."""
 
 BUCKETS_MAX = 10_000
-"""Buckets on one page of a listing."""
+"""Maximum buckets per ListBuckets page."""
 
 _REGION = re.compile(r"Credential=[^,]+/[0-9]{8}/([^/,]+)/[^/,]+/aws4_request")
 
@@ -44,14 +44,13 @@ _ACTIONS_OF_DOCUMENTS = {
     OWNERSHIP: ("PutBucketOwnershipControls",),
     TAGS: ("PutBucketTagging",),
 }
-"""What a key with a policy needs, besides `CreateBucket`, to create a bucket with a setting."""
+"""Extra actions that an identity policy must allow for each setting in CreateBucket."""
 
 operations = Operations()
 
 
 @operations.route("GET /", "HeadBucket")
 async def list_buckets(store: S3Store, call: S3Call) -> Answer:
-    """List the buckets that the client may see, as one page."""
     access = call.access
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
@@ -89,10 +88,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket", "HeadBucket")
 async def create(store: S3Store, call: S3Call) -> Answer:
-    """Make a bucket.
-
-    To make one's own bucket again is no error in us-east-1. It sets the bucket's ACL anew.
-    """
+    """Create a bucket. As in us-east-1, recreating your own bucket succeeds and resets its ACL."""
     if not _NAME.fullmatch(call.bucket):
         raise S3Error(
             400,
@@ -138,13 +134,13 @@ async def create(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
-    """Return the documents that the body of a request for a new bucket asks for, by name."""
+    """Parse CreateBucketConfiguration into bucket configuration entries."""
     body = await read_document(store, call)
     if not body:
         return {}
     root = parse(body, "CreateBucketConfiguration")
     wanted = child_text(root, "LocationConstraint")
-    # A client may be set to any region. It signs with that one, and asks for a bucket there.
+    # Accept whichever region the client signed with.
     signed = _REGION.search(call.header("authorization") or "")
     if wanted not in (None, "", REGION, signed and signed[1]):
         raise S3Error(400, "InvalidLocationConstraint", f"The region of this store is {REGION}.")
@@ -153,7 +149,7 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
 
 
 def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool:
-    """Return True if a bucket has what a request for a new one asks for, apart from the ACL."""
+    """Return True if an existing bucket has the requested lock, ownership and tags."""
     if LOCK in documents and not known.document(LOCK):
         return False
     return all(known.document(n) == documents[n] for n in (OWNERSHIP, TAGS) if documents.get(n))
@@ -161,7 +157,6 @@ def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool
 
 @operations.route("HEAD /bucket", "HeadBucket")
 async def head(store: S3Store, call: S3Call) -> Answer:
-    """Tell if a bucket exists and the client may list it."""
     call.access.require("list", call.bucket)
     region = (b"X-Amz-Bucket-Region", REGION.encode())
     return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
@@ -169,10 +164,9 @@ async def head(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket", "DeleteBucket")
 async def delete(store: S3Store, call: S3Call) -> Answer:
-    """Delete a bucket that has no objects."""
     call.access.require("configure", call.bucket)
     refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
-    # If an earlier try deleted the bucket, it may have been made again since.
+    # An earlier attempt may have deleted the bucket, which was then recreated.
     with suppress(Replaced):
         await store.coordinator.delete_empty_bucket(
             call.bucket,
@@ -185,6 +179,6 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?location", "GetBucketLocation")
 async def location(store: S3Store, call: S3Call) -> Answer:
-    """Return no region, which stands for us-east-1, as on AWS."""
+    """Return an empty LocationConstraint, which means us-east-1."""
     call.access.require("see", call.bucket)
     return xml_answer("LocationConstraint", ())

@@ -1,4 +1,4 @@
-"""A request to the S3 API, read as far as all operations need it."""
+"""Parses the bucket, key and query of an S3 request."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
 
 @attrs.define(eq=False)
 class S3Call:
-    """A request, the bucket and the key that it is about, and its query parameters."""
+    """A parsed S3 request."""
 
     request: Request
     bucket: str
@@ -45,10 +45,10 @@ class S3Call:
     query: Mapping[str, str]
 
     body: ByteSource
-    """The body that the operation reads. In a form, it is the file."""
+    """The request body, or the file field of a POST upload."""
 
     host_bucket: str = ""
-    """Name of the bucket, if the Host header names it instead of the path."""
+    """The bucket name in a virtual-hosted-style request, otherwise ""."""
 
     method: str = attrs.field(init=False)
 
@@ -56,10 +56,9 @@ class S3Call:
     """The headers by lower-case name."""
 
     known_bucket: Bucket = attrs.field(init=False)
-    """The bucket as it was when the request was admitted.
+    """The bucket's state at admission. Handlers look it up again after waiting for the client.
 
-    An operation that has waited for its client since then looks it up again. This is not set for a
-    preflight, or if the operation makes or deletes the bucket.
+    Not set for preflights, CreateBucket or DeleteBucket.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -67,12 +66,10 @@ class S3Call:
 
     @property
     def access(self) -> RequestAccess:
-        """The rights of the client."""
         return access_of(self.request)
 
     @property
     def is_read(self) -> bool:
-        """True for GET and HEAD."""
         return self.method in ("GET", "HEAD")
 
     def is_true(self, name: str) -> bool:
@@ -83,7 +80,6 @@ class S3Call:
         return text == "true"
 
     def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
-        """Return True if the name of some header begins with one of these prefixes."""
         for name in self.fields:  # noqa: SIM110 - This is much quicker than `any`.
             if name.startswith(prefixes):
                 return True
@@ -99,12 +95,12 @@ class S3Call:
 
     @property
     def version_id(self) -> str:
-        """The id of the version that the request names, "" if it names none."""
+        """The validated `versionId` parameter, or ""."""
         text = self.query.get("versionId")
         return "" if text is None else check_version_id(text)
 
     def number(self, name: str, default: int, most: int) -> int:
-        """Return a query parameter that is a number from 0 on. Return `most` if it is larger."""
+        """Return a non-negative integer query parameter, capped at `most`."""
         text = self.query.get(name)
         if text is None or text == "":
             return default
@@ -114,7 +110,7 @@ class S3Call:
 
 
 def check_version_id(text: str) -> str:
-    """Return the id of a version. Raise `S3Error` if no version can have it."""
+    """Validate and return a version ID, or raise `S3Error`."""
     if not text:
         raise invalid_argument("Version id cannot be the empty string")
     if not is_id(text):
@@ -123,11 +119,7 @@ def check_version_id(text: str) -> str:
 
 
 def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
-    """Return the call of a request.
-
-    The bucket is the first part of the path. It may also stand before one of `host_names` in the
-    Host header.
-    """
+    """Parse a path-style request, or a virtual-hosted-style one under `host_names`."""
     head = request.head
     query = read_query(head.query) if head.query else {}
     bucket = host_bucket = name_before(head.fields.get(b"host", b""), host_names)
@@ -145,14 +137,14 @@ def read_query(query: bytes) -> dict[str, str]:
     """Return the parameters of a query. A parameter without a value has the value ""."""
     if count_parameters(query) > PARAMETERS_MAX:
         raise invalid_argument(f"More than {PARAMETERS_MAX} parameters.")
-    return dict(map(_read_parameter, reversed(parse_query(query))))  # The first of a name counts.
+    return dict(map(_read_parameter, reversed(parse_query(query))))  # The first duplicate wins.
 
 
 @lru_cache(maxsize=REPEATED_MAX)
 def _read_parameter(parameter: tuple[bytes, bytes]) -> tuple[str, str]:
     name, value = map(decode_text, parameter)
     if "\0" in value:
-        # With it, a prefix would list what the store keeps beside the objects.
+        # A NUL in a prefix would expose internal records.
         raise invalid_argument("A parameter has a NUL character.")
     return name, value
 

@@ -35,7 +35,7 @@ HEADER = "x-amz-checksum-"
 _FIELDS = {f"{HEADER}{name}".encode(): name for name in SIZES}
 
 ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
-"""The bytes that a checksum covers: those of the object, or the checksums of its parts."""
+"""Whether a checksum covers the object's bytes or the checksums of its parts."""
 
 _COMBINE: dict[str, Callable[[int, int, int], int]] = {
     "crc32": aws.combine_crc32,
@@ -58,7 +58,7 @@ class _Crc:
 
 
 class _XxHash:
-    """An xxHash, which can only be finished once."""
+    """Wraps an xxHash and caches the digest, because it can be finalized only once."""
 
     def __init__(self, running: aws.XXHash) -> None:
         self._running, self._digest = running, b""
@@ -79,7 +79,6 @@ _XX_HASHES = {
 
 
 def new_checksum(algorithm: str) -> Checksum:
-    """Return a new checksum. `algorithm` is one of `SIZES`."""
     if algorithm == "crc32":
         return _Crc(zlib.crc32, 4)
     if algorithm == "crc32c":
@@ -92,7 +91,6 @@ def new_checksum(algorithm: str) -> Checksum:
 
 
 def encoded(digest: bytes) -> str:
-    """Return a checksum as S3 writes it, in base64."""
     return base64.b64encode(digest).decode()
 
 
@@ -109,7 +107,7 @@ def presigned_checksums(parameters: Mapping[bytes, bytes]) -> dict[bytes, bytes]
 
 
 def read_algorithm(name: str) -> str:
-    """Return an algorithm as it is named here. Raise `S3Error` if it is not known."""
+    """Normalize a checksum algorithm name. Raise `S3Error` if it is unknown."""
     if name.lower() not in SIZES:
         known = ", ".join(SIZES).upper()
         raise invalid_request(f"The checksum algorithm is not supported. Use one of {known}.")
@@ -126,7 +124,7 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         if field not in fields:
             continue
         found[name] = text = fields[field].decode("latin-1").strip()
-        # The checksum of an object that was uploaded in parts may end in their number.
+        # A multipart checksum may end in a hyphen and the part count.
         if decode_digest(text.partition("-")[0], SIZES[name]) is None:
             raise S3Error(400, "BadDigest", f"{HEADER}{name} is not a valid base64 checksum.")
     if len(found) > 1:
@@ -140,15 +138,12 @@ def checksum_type(value: str) -> ChecksumType:
 
 
 def can_join(algorithm: str, kind: ChecksumType) -> bool:
-    """Return True if an object in parts can have a checksum of this algorithm and type."""
+    """Return True if multipart uploads support this checksum algorithm and type."""
     return algorithm in _COMBINE if kind == "FULL_OBJECT" else algorithm != DEFAULT
 
 
 def joint_checksum(algorithm: str, kind: ChecksumType, parts: Iterable[tuple[bytes, int]]) -> str:
-    """Return the checksum of an object in base64, made from those of its parts.
-
-    `parts` has the checksum and the size of each part.
-    """
+    """Combine the (checksum, size) pairs of the parts into the object's base64 checksum."""
     listed = list(parts)
     if kind == "COMPOSITE":
         joint = new_checksum(algorithm)

@@ -1,4 +1,4 @@
-"""Copies of objects: the source that a request names, and CopyObject."""
+"""CopyObject, and the handling of `x-amz-copy-source`."""
 
 from __future__ import annotations
 
@@ -46,10 +46,10 @@ _CONDITIONS = {
 
 
 async def copy(store: S3Store, call: S3Call) -> Answer:
-    """Copy an object. Nodes that have its chunks already get no bytes."""
+    """Copy an object. Chunks are not transferred to nodes that already store them."""
     found, version = await read_source(store, call)
     replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
-    redirect = redirect_meta(call)  # That of the source is not copied, as on AWS.
+    redirect = redirect_meta(call)  # The source's redirect is not copied, as on AWS.
     changes = (
         replaces
         or bool(redirect)
@@ -84,7 +84,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
 
 
 def _source_of_tags(call: S3Call, found: ReadResult, version: Version) -> Version | None:
-    """Return the version whose tags a copy keeps, None if the request has the tags."""
+    """Return the version to copy tags from, or None if the request replaces them."""
     if _is_replaced(call, "x-amz-tagging-directive"):
         return None
     if tags_of(version):
@@ -94,7 +94,7 @@ def _source_of_tags(call: S3Call, found: ReadResult, version: Version) -> Versio
 
 
 def copied(call: S3Call, root: str, made: Version) -> Answer:
-    """Return the answer to a copy that has made the version `made`."""
+    """Build the response to CopyObject or UploadPartCopy."""
     elements = [
         element("LastModified", timestamp(wall_ms_of(made.stamp))),
         element("ETag", f'"{etag_of(made.etag)}"'),
@@ -106,14 +106,13 @@ def copied(call: S3Call, root: str, made: Version) -> Answer:
 
 
 def checksum_elements(checksums: Mapping[str, str]) -> list[str]:
-    """Return XML elements for the checksums of an object."""
     elements = [element(f"Checksum{name.upper()}", value) for name, value in checksums.items()]
     types = {checksum_type(value) for value in checksums.values()}
     return [*elements, *(element("ChecksumType", kind) for kind in types)]
 
 
 async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version]:
-    """Return the object that a copy names as its source, if its conditions hold."""
+    """Look up the source of a copy, and check its preconditions."""
     raw, mark, version_text = call.fields[_SOURCE].partition(b"?versionId=")
     version_id = check_version_id(version_text.decode("latin-1")) if mark else ""
     try:
@@ -135,7 +134,7 @@ async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version
 
 
 def _read_source_name(raw: bytes) -> tuple[str, str]:
-    """Return the bucket and the key in the name of a source."""
+    """Parse `x-amz-copy-source` into a bucket and a key."""
     bucket, _, key = decode_text(unquote_to_bytes(raw)).removeprefix("/").partition("/")
     if not bucket or not key:
         raise invalid_argument("x-amz-copy-source must be BUCKET/KEY.")
@@ -155,7 +154,6 @@ async def _find_source(
 
 
 def source_headers(found: ReadResult) -> Headers:
-    """Return the header with the id of the version that was copied."""
     if not found.version_id:
         return []
     return [(b"X-Amz-Copy-Source-Version-Id", found.version_id.encode())]
@@ -170,10 +168,7 @@ async def _copied_upload(
     meta: dict[str, str],
     key: bytes | None,
 ) -> Upload:
-    """Return the content of `version` as an upload with this content type and metadata.
-
-    `key` is the key to encrypt it with, None for no encryption.
-    """
+    """Build an upload from a version's content, encrypted with `key` unless that is None."""
     customer_key = check_customer_key(store, call, version, SOURCE)
     encryption = store.encryption
     checksums, asked = checksums_of(version), call.header("x-amz-checksum-algorithm")
@@ -185,7 +180,7 @@ async def _copied_upload(
             if name in version.meta:
                 meta[name] = version.meta[name]
         if key is not None:
-            # The content stays as it is, and only its key is encrypted anew.
+            # Reuse the ciphertext, and only rewrap the content key.
             content_key = encryption.content_key(version, customer_key)
             meta[KEY_META] = await encryption.wrap(content_key, key)
         etag = etag_of(version.etag)
@@ -207,7 +202,7 @@ async def _copied_upload(
 
 
 def _is_replaced(call: S3Call, header: str) -> bool:
-    """Return True if a directive in a header says that the copy gets something new."""
+    """Return True if a copy directive header is REPLACE."""
     directive = (call.header(header) or "COPY").upper()
     if directive not in ("COPY", "REPLACE"):
         raise invalid_argument(f"{header} must be COPY or REPLACE.")

@@ -1,4 +1,4 @@
-"""The conditions of a delete: the ETag, the size and the time of the object."""
+"""Preconditions for deletes: ETag, size and modification time."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ from dynamo.rest.conditional_requests import evaluate, has_tags, parse_date, quo
 
 HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
 ELEMENTS = ("ETag", "Size", "LastModifiedTime")
-"""The same conditions, for one object of a bulk delete."""
+"""The XML equivalents of `HEADERS` in DeleteObjects."""
 
 
 @attrs.frozen
 class Expected:
-    """The object that a client expects to delete. None stands for any value."""
+    """The preconditions of a delete. None matches any value."""
 
     etags: str | None
     """A list of ETags in quotes, or `*`."""
 
     size: int | None
     modified_s: int | None
-    """Seconds since the epoch. HTTP has no finer dates."""
+    """Modification time in whole seconds since the epoch, the resolution of HTTP dates."""
 
     @property
     def tells_of_content(self) -> bool:
-        """True if the answer tells the client more than that there is an object."""
+        """True if the result reveals more about the object than its existence."""
         return has_tags(self.etags) or self.size is not None or self.modified_s is not None
 
     def judge(self, current: Version | None) -> Refusal | None:
-        """Return why the delete may not happen, as a `Condition` does."""
+        """Return why the precondition fails, or None if it holds."""
         if current is None:
             return "differs" if self.etags is not None and not has_tags(self.etags) else "missing"
         fits = (
@@ -49,12 +49,10 @@ class Expected:
 
 
 def expected_by_headers(call: S3Call) -> Expected | None:
-    """Return the conditions in the headers of a delete, or None if it has none."""
     return _read(*(call.header(name.decode()) for name in HEADERS))
 
 
 def expected_by_element(asked: ElementTree.Element) -> Expected | None:
-    """Return the conditions for one object of a bulk delete, or None if it has none."""
     return _read(*(child_text(asked, name) for name in ELEMENTS))
 
 
@@ -75,6 +73,6 @@ def _read_size(text: str) -> int:
 
 
 def _read_time(text: str) -> int:
-    """Return a date of HTTP or of ISO 8601 in seconds since the epoch."""
+    """Parse an HTTP or ISO 8601 date into seconds since the epoch."""
     seconds = parse_date(text)
     return read_date(text, "InvalidArgument") // 1000 if seconds is None else seconds

@@ -1,7 +1,7 @@
-"""Deleting objects, one by one and many at once.
+"""DeleteObject and DeleteObjects.
 
-If the bucket keeps all versions, a delete adds a delete marker. A delete that names a version
-removes it for good, unless a lock protects it.
+In a versioned bucket, a delete adds a delete marker. With a version ID, it permanently removes that
+version unless it is locked.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import results_in_batches
 
 DELETE_MAX = 1000
-"""Objects that one request can delete."""
+"""Maximum objects per DeleteObjects request."""
 
 _DELETE_BYTES_MAX = 4 * 1024 * 1024
 
@@ -47,8 +47,6 @@ operations = Operations()
 
 @attrs.frozen
 class Deleted:
-    """The outcome of a delete."""
-
     version_id: str = ""
     """Id of the version that was deleted, "" if the request named none."""
 
@@ -58,7 +56,7 @@ class Deleted:
 
 @operations.route("DELETE /bucket/key", "DeleteObject", takes_version=True)
 async def delete(store: S3Store, call: S3Call) -> Answer:
-    """Delete an object or one of its versions. It is no error if there is none."""
+    """Delete an object or a version. Deleting a missing one succeeds."""
     call.access.require("write", call.bucket, call.key)
     expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
     with call.request.deleting(call.bucket, call.key, call.version_id):
@@ -71,7 +69,7 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 @attrs.frozen
 class _Deletion:
-    """The delete of one object, or of the version with the id `version_id`."""
+    """Deletes one object, or one version if `version_id` is set."""
 
     store: S3Store
     call: S3Call
@@ -79,10 +77,10 @@ class _Deletion:
     version_id: str
     expected: Expected | None
     bypass: bool
-    """True if the client may ignore weak locks, and asks for that."""
+    """True if the client requested, and is allowed, to bypass governance retention."""
 
     def run(self) -> Awaitable[Deleted]:
-        """Delete it. Raise `AccessDenied` if a condition tells more than the client may know."""
+        """Run the delete. Preconditions that reveal content also require read permission."""
         if self.expected is not None and self.expected.tells_of_content:
             action = "GetObjectVersion" if self.version_id else "GetObject"
             self.call.access.require(action, self.call.bucket, self.key)
@@ -93,19 +91,19 @@ class _Deletion:
         condition = with_guard(None if expected is None else expected.judge, guard)
         try:
             written = await self._write(self.call.request.has_client_left, condition)
-        except Replaced:  # An earlier try deleted the object, and it was stored anew since.
+        except Replaced:  # An earlier attempt succeeded, and the object was rewritten since.
             return Deleted()
         except NoSuchFile:
             if expected is None or expected.etags is not None:
                 raise
-            # As on AWS, a size or a time is no reason to fail if there is nothing to delete.
+            # As on AWS, size and time preconditions pass if the object is missing.
             if any(map(is_delete_marker, (await self._read()).record.versions)):
                 raise _not_as_expected() from None
             return Deleted()
         return Deleted(marker_id=written.version_id)
 
     async def _delete_version(self) -> Deleted:
-        """Delete a version for good. Its content never changes, so a read can test a condition."""
+        """Permanently delete a version. It is immutable, so a read can check preconditions."""
         call, coordinator, expected = self.call, self.store.coordinator, self.expected
         if expected is not None and self._is_replaceable(call.known_bucket.properties):
             raise not_implemented(
@@ -117,7 +115,7 @@ class _Deletion:
         try:
             found = await self._find_version()
         except QuorumNotMet:
-            # Maybe nobody can ever read the version again. It goes unless it may have a lock.
+            # The version may be permanently unreadable. Delete it unless it could be locked.
             if expected or can_lock((await coordinator.find_bucket(call.bucket)).properties):
                 raise
             with suppress(Replaced):  # As in `_delete_object`.
@@ -131,8 +129,8 @@ class _Deletion:
         self.store.locks.require_unlocked(live, bypass=self.bypass)
         with suppress(Replaced):
             if expected is None and self._is_replaceable(found.bucket.properties):
-                # Nobody can lock this version. A write may replace it, and a late try of this
-                # request must not delete that one.
+                # The null version cannot be locked here, but can be overwritten. A delayed attempt
+                # of this request must not delete its replacement.
                 await self._write(client_left)
             else:
                 await remove_version(
@@ -150,10 +148,10 @@ class _Deletion:
         return Deleted(self.version_id)
 
     async def _find_version(self) -> ReadResult:
-        """Read the version. Raise `QuorumNotMet` if it may be on a silent owner.
+        """Read the version. Raise `QuorumNotMet` if it may exist only on an unresponsive owner.
 
-        A listing may have shown a version that only one owner has, because its write is under way
-        or has failed. If the delete missed it, the version would come back.
+        A listing can show an in-flight or failed write that reached one owner. If the delete missed
+        that version, it would reappear.
         """
         found = await self._read()
         owners = self.store.coordinator.replicas.quorum_for(found.bucket, STRICT, "read").n
@@ -162,14 +160,14 @@ class _Deletion:
         return await self._read(replace(STRICT, r=owners))
 
     async def _require_gone(self) -> None:
-        """Raise `S3Error` if the version is still there, because a client locked it meanwhile."""
+        """Raise `S3Error` if a concurrent lock change prevented the deletion."""
         for version in (await self._read()).record.siblings():
             self.store.locks.require_unlocked(version, bypass=self.bypass)
             why = "The lock of this version was changed meanwhile. Try again."
             raise S3Error(409, "OperationAborted", why)
 
     def _is_replaceable(self, properties: BucketProperties) -> bool:
-        """Return True if a write can make another version with this id."""
+        """Return True if the target is the null version and a write could overwrite it."""
         return self.version_id == NULL and versioning_of(properties) != "Enabled"
 
     def _read(self, options: RequestOptions = STRICT) -> Awaitable[ReadResult]:
@@ -197,10 +195,10 @@ def _not_as_expected() -> PreconditionFailed:
 
 @operations.route("POST /bucket?delete", "DeleteObject")
 async def delete_many(store: S3Store, call: S3Call) -> Answer:
-    """Delete the objects that the body lists, and tell for each if it worked.
+    """Handle DeleteObjects, reporting a result for each object.
 
-    If too few nodes could delete one, the whole request fails when all others are done. Clients
-    then try again by themselves. Many do not look for errors in an answer with status 200.
+    If any delete misses its quorum, the whole request fails after the others finish. Clients then
+    retry, whereas many ignore errors inside a 200 response.
     """
     data = await read_document(store, call, _DELETE_BYTES_MAX, needs_digest=True)
     root = parse(data, "Delete")
@@ -232,10 +230,7 @@ async def _delete_one(
     bypass: bool,
     missed: list[Exception],
 ) -> str:
-    """Delete an object. Return the element that tells of it, or "" if there is nothing to tell.
-
-    If it could work later, add the error to `missed`.
-    """
+    """Delete one object and return its result element. Add retryable errors to `missed`."""
     key, named = child_text(asked, "Key") or "", child_text(asked, "VersionId")
     version_id, elements = named or "", [element("Key", key)]
     if named is not None:

@@ -30,25 +30,25 @@ _MD5_BYTES = 16
 
 
 class SentDigests(msgspec.Struct, frozen=True):
-    """The digests of a body that a client has sent, or will send."""
+    """The digests declared in an upload's headers and trailers."""
 
     claims: Sequence[Claim] = ()
-    """The digests that are only checked: Content-MD5, and the hash that the client has signed."""
+    """Digests that are verified but not stored: Content-MD5 and the signed payload hash."""
 
     checksums: Mapping[str, str] = {}
-    """The checksums that are also stored, by algorithm, in base64."""
+    """Base64 checksums to verify and store, by algorithm."""
 
     announced: str | None = None
     """Algorithm of a checksum that follows in a trailer."""
 
 
 class ObjectBody(CheckedBody):
-    """A checked body whose ETag and checksums are computed while it passes."""
+    """A verified body stream that also computes the object's ETag and checksums."""
 
     def __init__(
         self, source: ByteSource, sent: SentDigests, algorithm: str | None, in_thread: Run
     ) -> None:
-        """`algorithm` is that of a checksum to compute in any case."""
+        """`algorithm` selects a checksum to compute even if the client sent none."""
         self._sent = sent
         self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
         checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
@@ -60,14 +60,12 @@ class ObjectBody(CheckedBody):
         yield from self._claims
         for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
             digest = decode_digest(text, SIZES[name]) or b""
-            # Only one text stands for a digest. Python decodes some others to it too.
+            # Require canonical base64. Python's decoder also accepts other forms.
             yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
 
     def _read_trailer(self) -> list[tuple[str, str]]:
-        """Return the algorithm and the value of the checksum behind the body, if there is one.
-
-        Raise `S3Error` if the trailers are not those that the headers have announced.
-        """
+        """Return the trailing checksum, if any. Raise `S3Error` unless it matches
+        `x-amz-trailer`."""
         announced = self._sent.announced
         trailers = self._source.trailers if isinstance(self._source, FramedBody) else {}
         if not trailers and (announced is None or announced in self._sent.checksums):
@@ -86,11 +84,10 @@ class ObjectBody(CheckedBody):
         return [(announced, trailers[HEADER + announced])]
 
     def describe(self, key: bytes | None) -> dict[str, str]:
-        """Return the ETag and the checksums once the body was read, as `Upload.describe` does.
+        """Return the ETag and checksums of the fully read body, for `Upload.describe`.
 
-        The ETag is the MD5. If the body is encrypted under the customer `key`, the MD5 could betray
-        it to others who may list the bucket. So that key goes into the ETag as well. On AWS it is
-        no MD5 either.
+        The ETag is the MD5. With SSE-C it is an HMAC under `key`, so that listings reveal nothing
+        about the content. AWS does not use the MD5 there either.
         """
         md5 = self._running["md5"].digest()
         described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
@@ -100,10 +97,7 @@ class ObjectBody(CheckedBody):
 
 
 def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
-    """Return the digests in the headers of a request.
-
-    `has_checksum` is False if a checksum there is about something else than the body.
-    """
+    """Parse digest headers. `has_checksum` is False if `x-amz-checksum-*` is not about the body."""
     if not has_checksum:
         return SentDigests(_claims(call))
     checksums, announced = claimed_checksums(call.fields), _announced(call)

@@ -1,8 +1,4 @@
-"""The headers with which S3 clients ask for encryption, and those that tell them of it.
-
-A client chooses the cluster's key (`x-amz-server-side-encryption: AES256`, SSE-S3) or sends its own
-key with every request (SSE-C). `dynamo.features.encryption.service` does the rest.
-"""
+"""Request and response headers for server-side encryption (SSE-S3 and SSE-C)."""
 
 from __future__ import annotations
 
@@ -21,7 +17,6 @@ from dynamo.kernel.model.record import Version
 HEADER = "x-amz-server-side-encryption"
 CUSTOMER = f"{HEADER}-customer-"
 SOURCE = "x-amz-copy-source-server-side-encryption-customer-"
-"""Beginning of the headers with the key of a copy's source."""
 
 _ANY = HEADER.encode()
 _ALGORITHM = "AES256"
@@ -29,7 +24,7 @@ _INCOMPLETE = "Requests with a customer key must have {}, as {}."
 
 
 def read_key(call: S3Call) -> bytes | None:
-    """Return the key that a client wants to encrypt an object with, for `Upload.key`."""
+    """Return the requested encryption key: a customer key, `CLUSTER_KEY` or None."""
     if not call.has_headers(_ANY):
         return None
     customer_key = read_customer_key(call)
@@ -84,10 +79,7 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
 def check_customer_key(
     store: S3Store, call: S3Call, version: Version, prefix: str = CUSTOMER
 ) -> bytes | None:
-    """Return the customer key that the client sent for an object, None if it needs none.
-
-    Raise an error if the object cannot be decrypted with it.
-    """
+    """Verify and return the SSE-C key sent for an object, or None if it needs none."""
     customer_key = read_customer_key(call, prefix)
     if KEY_META in version.meta:
         store.encryption.content_key(version, customer_key)
@@ -97,7 +89,6 @@ def check_customer_key(
 
 
 def encryption_headers(call: S3Call, version: Version) -> Headers:
-    """Return the headers that say how an object is encrypted."""
     kind = key_kind(version)
     if kind is None:
         return []
@@ -113,13 +104,13 @@ def encryption_headers(call: S3Call, version: Version) -> Headers:
 
 
 def refuse_on_reads(call: S3Call) -> None:
-    """Refuse a read that asks for a kind of encryption, which only a write can choose."""
+    """Reject `x-amz-server-side-encryption` on a read."""
     if _ANY in call.fields:
         raise invalid_argument(f"{HEADER} cannot be sent with this request.")
 
 
 def _refuse_kms_settings(call: S3Call) -> None:
-    """Refuse the settings of SSE-KMS in a request that does not choose it."""
+    """Reject SSE-KMS options."""
     for name in ("aws-kms-key-id", "context"):
         if call.header(f"{HEADER}-{name}") is not None:
             raise invalid_argument(f"{HEADER}-{name} belongs to SSE-KMS, which is not supported.")

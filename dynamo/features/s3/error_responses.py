@@ -1,4 +1,4 @@
-"""The responses for errors, in the XML that S3 clients read."""
+"""Builds S3 XML error responses."""
 
 from __future__ import annotations
 
@@ -40,19 +40,13 @@ def describe_error(error: BaseException, path: bytes) -> Answer:
 
 
 def describe_error_elsewhere(error: BaseException, path: bytes) -> Answer:
-    """Return the response for an error at the port of the other API.
-
-    If an S3 client came there by mistake, it can only show its user an error in XML.
-    """
+    """Build an error response for the API port: JSON, or XML for a misdirected S3 client."""
     is_for_s3 = isinstance(error, NotForS3)
     return describe_error(error, path) if is_for_s3 else answer_in_json(error, path)
 
 
 def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
-    """Return the elements that only errors of this kind have.
-
-    `fields` are the headers of the request.
-    """
+    """Return the error-specific XML elements. `fields` are the request headers."""
     if isinstance(error, NoSuchBucket):
         details = {"BucketName": error.bucket}
     elif isinstance(error, NoSuchFile):

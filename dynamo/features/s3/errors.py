@@ -26,7 +26,6 @@ from dynamo.rest.ranges import RangeNotSatisfiable
 
 XML = (b"Content-Type", b"application/xml")
 DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
-"""The first line of each answer in XML."""
 
 
 class S3Error(CallersFault):
@@ -45,22 +44,18 @@ class S3Error(CallersFault):
 
 
 def invalid_argument(detail: str) -> S3Error:
-    """Return the error for a value that is not valid."""
     return S3Error(400, "InvalidArgument", detail)
 
 
 def invalid_request(detail: str) -> S3Error:
-    """Return the error for a request whose parts do not fit together, or do not fit the object."""
     return S3Error(400, "InvalidRequest", detail)
 
 
 def malformed_xml(detail: str) -> S3Error:
-    """Return the error for a body that does not follow the schema."""
     return S3Error(400, "MalformedXML", detail)
 
 
 def not_implemented(detail: str) -> S3Error:
-    """Return the error for something that AWS has and this store has not."""
     return S3Error(501, "NotImplemented", detail)
 
 
@@ -74,7 +69,7 @@ _ACCESS_CODES = {
     "bad_credentials": (400, "InvalidArgument"),
     "no_hash": (400, "InvalidRequest"),
 }
-"""The status and the code for refused credentials. Everything else is `AccessDenied`."""
+"""S3 status and code for authentication errors. Unlisted errors become `AccessDenied`."""
 
 _BAD_REQUEST_CODES = {
     "digest_mismatch": "BadDigest",
@@ -91,7 +86,7 @@ _CODES_OF_400 = {
     "headers_too_large": "RequestHeaderSectionTooLarge",
     "uri_too_long": "RequestHeaderSectionTooLarge",
 }
-"""Errors for which HTTP has a status of its own. AWS answers 400, and clients go by that."""
+"""Errors that AWS reports as 400, although HTTP defines a more specific status."""
 
 _CODES: dict[type[BaseException], str] = {
     NoSuchBucket: "NoSuchBucket",
@@ -126,7 +121,7 @@ def code_of(error: BaseException) -> tuple[int, str]:
     if isinstance(error, TooLarge):
         return 400, "EntityTooLarge"
     if isinstance(error, CallersFault) and status == 507:
-        return 403, "QuotaExceeded"  # Clients would repeat a request after a status of 500 or more.
+        return 403, "QuotaExceeded"  # Clients would retry a 5xx status.
     for kind in type(error).__mro__:
         if kind in _CODES:
             return status, _CODES[kind]

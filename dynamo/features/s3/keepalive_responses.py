@@ -1,9 +1,8 @@
-"""Answers to operations that may take long, such as joining 10,000 parts.
+"""Keeps the connection alive during slow copies and multipart completions.
 
-Clients and proxies close a connection on which nothing arrives for a minute or so. So the answer of
-a slow operation begins before its outcome is known: with status 200, the first line of its XML, and
-a blank now and then. If the operation fails after that, the XML describes an error in spite of the
-status. S3 clients look for that in the answers to copies and completed uploads.
+Clients and proxies drop idle connections after about a minute. A slow operation therefore sends
+status 200, the XML declaration and periodic whitespace before its result is known. A later failure
+is reported in the XML body, as on AWS.
 """
 
 from __future__ import annotations
@@ -19,11 +18,8 @@ from dynamo.http.request import Request
 from dynamo.runtime.repeater import Repeater
 
 BEAT_S = 15.0
-"""Seconds of silence after which something is sent.
-
-Other nodes have less time to answer (`request_timeout`). So if too few do, the status is still 503.
-MinIO's client for Python takes every answer with status 200 for a success.
-"""
+"""Keepalive interval. It exceeds `request_timeout`, so that a missed quorum still returns 503.
+MinIO's Python client treats every 200 as success."""
 
 
 async def answer_in_time(
@@ -31,12 +27,12 @@ async def answer_in_time(
     work: Awaitable[Answer | None],
     describe: Callable[[Exception], Answer],
 ) -> Answer | None:
-    """Return the result of `work`, or send it if the answer has begun already.
+    """Await `work` while sending keepalives. Return its response, or None if already streamed.
 
-    `describe` returns the answer for an error.
+    `describe` converts an exception into a response.
     """
     if request.head.http10:
-        return await work  # The client expects to be told the length of the answer.
+        return await work  # HTTP/1.0 has no chunked encoding.
     beat = _Beat(request)
     timer = Repeater(request.site.reactor, beat.send)
     timer.wake(BEAT_S)
@@ -57,20 +53,20 @@ async def answer_in_time(
 
 @attrs.define(eq=False)
 class _Beat:
-    """The timer that keeps the connection of a request alive."""
+    """The keepalive state of one response."""
 
     request: Request
     has_begun: bool = False
-    """True if the answer was begun here, before its outcome was known."""
+    """True once a keepalive has sent the response headers."""
 
     has_declared: bool = False
-    """True if the first line of the XML was sent. Blanks may only follow it."""
+    """True once the XML declaration is sent. Whitespace must not precede it."""
 
     async def send(self) -> float | None:
         """Send a keepalive, and return the delay until the next one."""
         if not self.has_begun:
             if self.request.startedWriting:
-                return None  # The operation sends its answer itself.
+                return None  # The handler is sending its own response.
             self.request.begin(200, [XML, (b"Transfer-Encoding", b"chunked")])
             self.has_begun = True
         piece = b" " if self.has_declared else DECLARATION
@@ -79,5 +75,5 @@ class _Beat:
 
 
 def _chunk(data: bytes) -> bytes:
-    """Return a chunk of a response in chunked coding. An empty one ends the response."""
+    """Frame data for chunked transfer encoding. An empty chunk ends the response."""
     return b"%x\r\n%b\r\n" % (len(data), data)

@@ -1,4 +1,4 @@
-"""Listings of a bucket, in both versions that S3 has."""
+"""ListObjects and ListObjectsV2."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ operations = Operations()
 
 @operations.route("GET /bucket", "ListBucket")
 async def list_objects(store: S3Store, call: S3Call) -> Answer:
-    """List a bucket, by version 2 if the request has `list-type=2`."""
+    """Handle ListObjects, or ListObjectsV2 if the request has `list-type=2`."""
     query = call.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
@@ -72,10 +72,7 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
 
 
 def _start_of_v1(call: S3Call) -> str:
-    """Return the key to start behind in version 1.
-
-    A marker inside a group stands for the whole group, which was on an earlier page.
-    """
+    """Return the V1 start key. A marker inside a common prefix skips that whole prefix."""
     marker, delimiter = call.query.get("marker", ""), call.query.get("delimiter", "")
     prefix = call.query.get("prefix", "")
     if delimiter and marker.startswith(prefix):
@@ -86,22 +83,20 @@ def _start_of_v1(call: S3Call) -> str:
 
 
 def _fields_of_v1(call: S3Call, page: Page, encode: Encoder) -> list[str]:
-    """Return the elements that only version 1 has."""
     elements = [element("Marker", encode(call.query.get("marker", "")))]
     if page.next is not None and call.query.get("delimiter"):
-        # Without a delimiter, clients go on behind the last key.
+        # Without a delimiter, clients continue from the last key instead.
         elements.append(element("NextMarker", encode(page.next)))
     return elements
 
 
 def _start_of_v2(call: S3Call) -> str:
-    """Return the key to start behind in version 2."""
+    """Return the V2 start key, from `continuation-token` or `start-after`."""
     token = call.query.get("continuation-token")
     return call.query.get("start-after", "") if not token else decode_token(token)
 
 
 def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
-    """Return the elements that only version 2 has."""
     elements = [element("KeyCount", len(page.objects) + len(page.prefixes))]
     if "continuation-token" in call.query:
         elements.append(element("ContinuationToken", call.query["continuation-token"]))
@@ -113,7 +108,7 @@ def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
 
 
 def name_encoder(call: S3Call) -> Encoder:
-    """Return the function that encodes names, as the request's `encoding-type` asks for."""
+    """Return the key encoder selected by `encoding-type`."""
     kind = call.query.get("encoding-type")
     if kind not in (None, "url"):
         raise invalid_argument("encoding-type must be url.")
@@ -122,12 +117,11 @@ def name_encoder(call: S3Call) -> Encoder:
 
 
 def encode_token(key: str) -> str:
-    """Return the token for the page after `key`."""
     return base64.urlsafe_b64encode(key.encode()).decode()
 
 
 def decode_token(token: str) -> str:
-    """Return the key that a token stands for. Raise `S3Error` if it is none of ours."""
+    """Decode a continuation token into a key. Raise `S3Error` if it is invalid."""
     try:
         key = base64.urlsafe_b64decode(token).decode()
     except (binascii.Error, ValueError):
@@ -138,7 +132,7 @@ def decode_token(token: str) -> str:
 
 
 def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str]:
-    """Return the elements that tell in which form a page is, and if others follow."""
+    """Return a listing's IsTruncated, Delimiter and EncodingType elements."""
     elements = [element("IsTruncated", is_truncated)]
     if delimiter := call.query.get("delimiter"):
         elements.append(element("Delimiter", encode(delimiter)))
@@ -148,13 +142,12 @@ def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str
 
 
 def group_elements(groups: Iterable[str], encode: Encoder) -> list[str]:
-    """Return an element for each common prefix of a listing."""
     names = (text(encode(each)) for each in groups)
     return [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in names]
 
 
 def checksum_kinds(meta: Mapping[str, str]) -> str:
-    """Return the elements that name the algorithms of an object's checksums."""
+    """Return an object's ChecksumAlgorithm and ChecksumType elements."""
     kinds = ""
     for mark in meta:
         if mark.startswith(CHECKSUM_MARK):

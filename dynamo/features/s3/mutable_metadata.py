@@ -1,4 +1,4 @@
-"""Notes of new objects: metadata that clients may change later, such as tags and locks."""
+"""Collects the mutable metadata of a new object: tags, locks and ACL."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from dynamo.kernel.model.record import Version
 def read_notes(
     store: S3Store, call: S3Call, bucket: Bucket, source: Version | None = None
 ) -> Mapping[str, str]:
-    """Return the notes that a request asks for. `bucket` is that of the new object.
+    """Authorize and return an upload's tags, locks and ACL.
 
-    `source` is the object whose tags a copy keeps, None if the request has the tags.
+    Tags are copied from `source` if it is given, and otherwise read from the request.
     """
     notes = store.locks.notes_of_new_object(call, bucket.properties) | acl_note(store, call, bucket)
     if tags := tags_of_header(call) if source is None else text_of(source.notes, TAGS):

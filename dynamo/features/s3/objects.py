@@ -79,7 +79,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 
 
 def written_headers(call: S3Call, made: Version) -> Headers:
-    """Return the headers that tell a client of the version that it has written."""
+    """Return the ETag, checksum and encryption headers of a write response."""
     return [
         (b"ETag", b'"%s"' % etag_of(made.etag).encode()),
         *checksum_headers(made),
@@ -92,7 +92,6 @@ def written_headers(call: S3Call, made: Version) -> Headers:
 @operations.route("GET /bucket/key?partNumber", "GetObject", takes_version=True)
 @operations.route("HEAD /bucket/key?partNumber", "GetObject", takes_version=True)
 async def get(store: S3Store, call: S3Call) -> Answer | None:
-    """Return an object, or only its headers for a HEAD."""
     for name in OF_WRITES:
         if name in call.fields:
             value = quote_tags(call.fields[name].decode("latin-1"))
@@ -136,7 +135,7 @@ async def _serve(
         part=part,
         head_has_ranges=True,
         customer_key=customer_key,
-        # A bucket with a host name of its own can only harm itself.
+        # A virtual-hosted bucket is its own origin, so its scripts are already isolated.
         is_sandboxed=not call.host_bucket,
     )
     return await serve_version(call.request, store.coordinator, found, version, kind, [], shown)
@@ -145,10 +144,9 @@ async def _serve(
 async def _find_part(
     store: S3Store, call: S3Call, found: ReadResult, version: Version
 ) -> tuple[tuple[int, int], str]:
-    """Return the first byte of the part that the client asks for, the byte behind its last one, and
-    its checksum.
+    """Return the half-open byte range and the checksum for `partNumber`.
 
-    An object that was stored as a whole has one part.
+    A non-multipart object has a single part.
     """
     if b"range" in call.fields:
         raise invalid_request("Send either a Range or a partNumber, not both.")
@@ -168,9 +166,9 @@ async def _find_part(
 
 
 def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
-    """Return the headers and the content type that the query asks for instead of the stored ones.
+    """Apply the `response-*` query parameters to the headers and the content type.
 
-    Otherwise anybody could make a link that lets a public object look like something else.
+    Anonymous requests are rejected, so that a crafted URL cannot disguise a public object.
     """
     if call.access.is_limited and not call.access.key_id:
         raise invalid_request("Only a signed request can override response headers.")
@@ -182,7 +180,6 @@ def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
 
 
 def checksum_headers(version: Version) -> Headers:
-    """Return the headers for the checksums of an object."""
     headers = [
         (f"X-Amz-Checksum-{name.upper()}".encode(), value.encode())
         for name, value in checksums_of(version).items()

@@ -1,7 +1,4 @@
-"""The names that AWS has for the operations, for metrics and traces.
-
-Most follow from the method and from the action by which a policy allows the operation.
-"""
+"""AWS operation names for metrics and traces, mostly derived from method and policy action."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ _OF_SETTINGS = {
 }
 
 OF_COPIES = {"PutObject": "CopyObject", "UploadPart": "UploadPartCopy"}
-"""The names of the operations if the request names a source."""
+"""The operation names used when `x-amz-copy-source` is present."""
 
 
 def name_operation(request: str, action: str) -> str:

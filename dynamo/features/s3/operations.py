@@ -1,9 +1,7 @@
-"""Declares the operations of the S3 API, and finds the one that a request asks for.
+"""Routes S3 requests by method, path shape and subresource (such as `?uploads`).
 
-An operation is chosen by the method, by whether there is a bucket and a key, and by the
-*sub-resource*, a query parameter such as `?uploads`. A sub-resource that is not supported gets
-status 501. It never falls through to another operation: `DELETE /bucket?metrics` must not delete
-the bucket.
+An unsupported subresource returns 501. It never falls through to another operation: `DELETE
+/bucket?metrics` must not delete the bucket.
 """
 
 from __future__ import annotations
@@ -26,17 +24,15 @@ _UNSUPPORTED = (
     *("abac", "annotation", "default-storage-class", "metadataConfiguration", "metadataTable"),
     *("part", "renameObject", "restore", "select", "session", "torrent"),
 )
-"""Sub-resources of AWS for which there is no operation."""
+"""AWS subresources that are not implemented."""
 
 _EVENTS = "events"
-"""Query parameter by which MinIO's clients wait for events in a bucket, which AWS does not have. If
-they get a listing, they ask again at once, for ever."""
+"""MinIO's parameter for listening to bucket events. If it returned a listing, clients would retry
+in a tight loop."""
 
 
 @attrs.frozen
 class S3Operation:
-    """An operation of the S3 API."""
-
     handler: Handler
     method: str
     path: str
@@ -44,15 +40,15 @@ class S3Operation:
     sub_resources: str
     """The query parameters that choose the operation, sorted and joined by `&`."""
     action: str
-    """The name by which bucket policies allow or deny it, one of `s3_actions.ACTIONS`."""
+    """The policy action, from `s3_actions.ACTIONS`."""
     takes_version: bool
-    """True if it can be about one version of an object (`?versionId`)."""
+    """True if the operation accepts `?versionId`."""
     name: str
-    """The name that AWS has for it."""
+    """The AWS operation name."""
 
 
 class Operations(list[S3Operation]):
-    """The operations of one module, which declares each at its handler as Klein does routes."""
+    """Collects a module's S3 operations through the `route` decorator."""
 
     def route(self, request: str, action: str, *, takes_version: bool = False) -> Callable[[H], H]:
         """Declare the handler of a `request` such as `GET /bucket/key?tagging`."""
@@ -70,18 +66,16 @@ class Operations(list[S3Operation]):
 
 
 class OperationTable:
-    """All operations of an S3 port."""
-
     def __init__(self, operations: Iterable[S3Operation]) -> None:
         self._by_route = {(op.method, op.path, op.sub_resources): op for op in operations}
         declared = (name for *_, names in self._by_route for name in names.split("&") if name)
         self._sub_resources = frozenset((*declared, *_UNSUPPORTED, "versionId"))
 
     def sub_resources_of(self, call: S3Call) -> list[str]:
-        """Return the query parameters that choose another operation or version, sorted.
+        """Return a request's subresources and `versionId`, sorted by name.
 
-        AWS adds sub-resources now and then. They have no value, so a change with such a parameter
-        is refused. Otherwise it would change the object or the bucket itself.
+        In a write, any valueless parameter counts as a subresource. One that AWS adds later is thus
+        rejected, instead of modifying the object or bucket itself.
         """
         query = call.query
         found = set(self._sub_resources.intersection(query))

@@ -1,8 +1,6 @@
-"""Uploads by HTML forms, from browsers that have no access key.
+"""Browser form uploads, per "POST Object" in the AWS documentation.
 
-The form has a policy that an access key has signed. It says what the form may upload. The fields
-stand for the headers of a PUT, so a form can do what a PUT can. The source is "POST Object" in the
-AWS documentation.
+A signed policy authorizes the upload. The form's fields are translated into the headers of a PUT.
 """
 
 from __future__ import annotations
@@ -29,18 +27,17 @@ from dynamo.rest.forms.multipart import Form, FormPart, multipart_boundary, read
 from dynamo.runtime.byte_source import ByteSource
 
 PARTS_MAX = 100
-"""Fields that a form may have."""
+"""Maximum number of form fields."""
 
 FILENAMES_MAX = 10
-"""Places in a field where the name of the file is put in. It may be long, and with thousands of
-places a small form would fill the memory."""
+"""Maximum `${filename}` substitutions per field, to bound memory use."""
 
 _HEADERS = re.compile(
     r"cache-control|content-(?:disposition|encoding|language|md5|type)|expires"
     r"|if-(?:none-)?match|x-minio-.+"
     r"|x-amz-(?!algorithm|content-sha256|credential|date|security-token|signature).+"
 )
-"""Matches the fields that have the meaning of a header."""
+"""Matches the form fields that map to request headers."""
 
 _SIGNED = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
 
@@ -49,7 +46,6 @@ operations = Operations()
 
 @operations.route("POST /bucket", "PutObject")
 async def upload(store: S3Store, call: S3Call) -> Answer:
-    """Store the file of a form."""
     request = call.request
     boundary = multipart_boundary(request)
     if boundary is None:
@@ -77,7 +73,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
-    """Return the fields before the file, by names in small letters, and the file."""
+    """Return the fields that precede the file, by lowercase name, and the file part."""
     fields: dict[str, str] = {}
     async for part in form.parts():
         name = part.name.lower()
@@ -96,10 +92,9 @@ async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
 
 
 def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
-    """Give the call the rights of the access key that has signed the form.
+    """Authenticate as the key that signed the form, and return its POST policy, if any.
 
-    Return the form's policy, or None if it has no policy. Raise `AccessDenied` if the signature is
-    wrong.
+    Raise `AccessDenied` if the signature is invalid.
     """
     text = fields.get("policy")
     if text is None:
@@ -140,7 +135,7 @@ def _headers(fields: Mapping[str, str]) -> dict[bytes, bytes]:
 
 
 def _answer(call: S3Call, fields: Mapping[str, str], stored: Answer) -> Answer:
-    """Return the response that the form asks for. `stored` is the response to a PUT."""
+    """Convert the PUT response `stored` according to the form's `success_action_*` fields."""
     etag = dict(stored.headers)[b"ETag"].decode()
     scheme, host = "https" if call.request.isSecure() else "http", call.header("host") or ""
     path = call.request.path.decode("latin-1").rstrip("/")
@@ -181,7 +176,7 @@ def _missing(name: str) -> S3Error:
 
 
 class _Bounded:
-    """A file whose size must lie within the range that the policy allows, as a `ByteSource`."""
+    """A `ByteSource` that enforces a POST policy's content-length-range."""
 
     length = None
 

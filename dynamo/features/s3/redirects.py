@@ -1,4 +1,4 @@
-"""The address to which an object sends the visitors of its bucket's web site."""
+"""Per-object website redirects (`x-amz-website-redirect-location`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BYTES_MAX = 2048
 
 
 def redirect_meta(call: S3Call) -> dict[str, str]:
-    """Return the metadata for the redirect that a new object asks for, if it does."""
+    """Validate an upload's redirect header, and return it as metadata."""
     location = call.header(HEADER.lower())
     if not location:
         return {}
@@ -28,6 +28,5 @@ def redirect_meta(call: S3Call) -> dict[str, str]:
 
 
 def redirect_headers(version: Version) -> Headers:
-    """Return the header that tells an S3 client of an object's redirect."""
     location = version.meta.get(REDIRECT_META)
     return [(HEADER.encode(), header_value(location))] if location else []

@@ -25,12 +25,10 @@ def check_storage_class(name: str) -> None:
 
 
 def storage_class_meta(call: S3Call) -> dict[str, str]:
-    """Return the metadata that records the storage class of a new object."""
     return {_META: _REDUCED} if call.header("x-amz-storage-class") == _REDUCED else {}
 
 
 def storage_class_of(meta: Mapping[str, str]) -> str:
-    """Return the storage class of an object with this metadata."""
     return _REDUCED if _META in meta else _STANDARD
 
 

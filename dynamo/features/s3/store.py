@@ -1,4 +1,4 @@
-"""The store as the S3 operations use it: objects and their metadata in the form that S3 has."""
+"""Dependencies shared by S3 handlers, and helpers for object metadata."""
 
 from __future__ import annotations
 
@@ -25,24 +25,23 @@ from dynamo.runtime.worker_threads import Run, run_here
 
 META = b"x-amz-meta-"
 META_BYTES_MAX = 2048
-"""Size of the names and values of a client's metadata. AWS has the same limit."""
+"""Maximum total size of user metadata names and values, as on AWS."""
 
 _BRIEF = RequestOptions(quorum="strict", brief=True)
 
 
 @attrs.frozen(kw_only=True)
 class S3Store:
-    """The coordinator of a node, with what else the S3 operations need.
+    """The coordinator and other services that S3 handlers use.
 
-    S3 clients take it for granted that they read what was written. So all operations are `STRICT`.
+    S3 clients expect read-after-write consistency, so all operations use strict quorums.
     """
 
     coordinator: Coordinator
     new_id: Callable[[], str]
-    """Returns an id that nothing else has."""
+    """Generates a unique ID."""
 
     users: Mapping[str, StoredKey]
-    """The access keys of the cluster, by id."""
 
     encryption: Encryption
     locks: LockHooks
@@ -54,10 +53,10 @@ class S3Store:
     async def find(
         self, bucket: str, key: str, version_id: str = "", *, brief: bool = False
     ) -> tuple[ReadResult, Version]:
-        """Return the newest version of an object, or that with the id `version_id`.
+        """Return an object's current version, or the one with `version_id`.
 
-        Raise `NoSuchFile` or `S3Error` if there is none, or if it is a delete marker. `brief` is
-        that of `RequestOptions`.
+        Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
+        metadata-only read.
         """
         options = _BRIEF if brief else STRICT
         found = await self.coordinator.get(bucket, key, options=options, version_id=version_id)
@@ -83,15 +82,12 @@ def _deleted(found: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
 
 
 def version_headers(version_id: str) -> Headers:
-    """Return the header with the id of a version. There is none if versioning was never enabled."""
+    """Return `x-amz-version-id`, unless versioning was never enabled."""
     return [(b"X-Amz-Version-Id", version_id.encode())] if version_id else []
 
 
 def new_version_headers(version_id: str) -> Headers:
-    """Return the header with the id of a version that was just written.
-
-    There is none while versioning is suspended, as on AWS.
-    """
+    """Return `x-amz-version-id` for a write. As on AWS, it is omitted for the null version."""
     return [] if version_id == NULL else version_headers(version_id)
 
 

@@ -1,4 +1,4 @@
-"""Look-ups of stored objects for clients, whose rights also depend on the object."""
+"""Object lookups and metadata updates, authorized against the object's ACL and tags."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_attempt
 
 ObjectName = tuple[str, str, str]
-"""A bucket, a key, and the id of a version, "" for the newest one."""
+"""(bucket, key, version ID). An empty ID means the current version."""
 
 
 async def find_allowed(
@@ -27,11 +27,10 @@ async def find_allowed(
     *,
     brief: bool = False,
 ) -> tuple[ReadResult, Version]:
-    """Return an object and its version, if the client may do `action` with it.
+    """Look up an object and authorize `action` on it. Both default to those of the request.
 
-    Without arguments, the action and the object are those of the call. Raise `AccessDenied`. If
-    there is no such object, only clients that may list the bucket learn that. `brief` is that of
-    `RequestOptions`.
+    A missing object raises `AccessDenied` unless the client may list the bucket. `brief` selects a
+    metadata-only read.
     """
     bucket, key, version_id = name or (call.bucket, call.key, call.version_id)
     access = call.access
@@ -39,7 +38,7 @@ async def find_allowed(
         found, version = await store.find(bucket, key, version_id, brief=brief)
     except (NoSuchFile, S3Error):
         if not access.is_allowed("ListBucket", bucket, key):
-            # The refusal reads as it would if there were an object.
+            # Return the same error as for an existing object.
             access.require(action, bucket, key)
         access.require("ListBucket", bucket, key)
         raise
@@ -53,10 +52,9 @@ async def change_stored(
     found: ReadResult,
     edit: Callable[[Version], Mapping[str, str]],
 ) -> str:
-    """Change the notes of an object that `find_allowed` has found.
+    """Update an object's mutable metadata with `change_notes`, and return the version ID.
 
-    `edit` is described at `change_notes`. Return the id of the version. If the client repeats the
-    request, that is the version that an earlier try has changed, even if there is a newer one.
+    A retry targets the version that the earlier attempt changed, even if a newer one exists.
     """
     attempt, version_id = read_attempt(call.request), found.version_id
     if attempt is not None and version_id and not call.version_id:
@@ -79,5 +77,5 @@ async def change_stored(
             attempt=attempt,
             client_left=call.request.has_client_left,
         )
-    except Replaced:  # An earlier try made this change, and a newer change has replaced it.
+    except Replaced:  # An earlier attempt succeeded, and has since been superseded.
         return version_id

@@ -1,4 +1,4 @@
-"""Tags of objects and buckets (`?tagging`), and the headers about them."""
+"""S3 operations and headers for object and bucket tags."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def delete_bucket_tags(store: S3Store, call: S3Call) -> Answer:
 
 
 def tags_of_header(call: S3Call) -> str:
-    """Return the tags that the headers of an upload have, in the form that is stored."""
+    """Parse `x-amz-tagging` into the stored tag format."""
     text = call.header(HEADER)
     if not text:
         return ""
@@ -94,13 +94,12 @@ def tags_of_header(call: S3Call) -> str:
 
 
 def tagging_headers(version: Version) -> Headers:
-    """Return the header with the number of an object's tags."""
     tags = tags_of(version)
     return [(b"X-Amz-Tagging-Count", b"%d" % len(tags))] if tags else []
 
 
 async def _read_body(store: S3Store, call: S3Call, most: int) -> str:
-    """Return the tags that the body of a request lists, in the form that is stored."""
+    """Parse a Tagging body into the stored tag format."""
     root = parse(await read_document(store, call), "Tagging")
     tag_set = root.find("TagSet")
     if tag_set is None:
@@ -109,7 +108,7 @@ async def _read_body(store: S3Store, call: S3Call, most: int) -> str:
 
 
 def read_tags(tag_set: ElementTree.Element, most: int) -> str:
-    """Return the tags in an XML element, in the form that is stored."""
+    """Convert a TagSet of at most `most` tags into the stored format."""
     pairs = []
     for tag in tag_set:
         name, value = child_text(tag, "Key"), child_text(tag, "Value")

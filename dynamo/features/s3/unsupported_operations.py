@@ -1,7 +1,7 @@
-"""Settings of buckets for features that this store does not have, such as logging.
+"""Stubs for unsupported bucket features, such as access logging.
 
-Programs read them to show or to copy a bucket. The answer is that nothing is set, which is true. A
-request that switches such a feature on gets status 501.
+Tools read these settings to display or copy a bucket, so a GET reports the feature as disabled.
+Enabling one returns 501.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from dynamo.http.errors import Answer
 from dynamo.http.request_head import RequestHead
 
 _S3_CONTROL = b"/v20180820/"
-"""Beginning of all paths of S3 Control."""
+"""Path prefix of the S3 Control API."""
 
 _EMPTY = {
     "accelerate": ("AccelerateConfiguration", ""),
     "logging": ("BucketLoggingStatus", ""),
     "requestPayment": ("RequestPaymentConfiguration", element("Payer", "BucketOwner")),
 }
-"""The root element and the content of each setting that always exists."""
+"""The XML root and default content for each single-valued setting."""
 
 _LISTS = {
     "analytics": "ListBucketAnalyticsConfigurationResult",
@@ -31,7 +31,7 @@ _LISTS = {
     "inventory": "ListInventoryConfigurationsResult",
     "metrics": "ListMetricsConfigurationsResult",
 }
-"""The root element of each list of settings. A setting in such a list has an id."""
+"""The XML root for each setting that is a list of configurations with IDs."""
 
 operations = Operations()
 
@@ -42,10 +42,7 @@ def is_for_s3_control(head: RequestHead) -> bool:
 
 
 def refuse_s3_control() -> Answer:
-    """Return the answer to each request for S3 Control.
-
-    Terraform asks it for the tags of a bucket. Only after this error it asks the S3 API instead.
-    """
+    """Reject an S3 Control request with the error that makes Terraform fall back to S3 tagging."""
     error = element(
         "Error",
         None,
@@ -64,7 +61,7 @@ def refuse_s3_control() -> Answer:
 @operations.route("GET /bucket?metrics", "GetMetricsConfiguration")
 @operations.route("GET /bucket?requestPayment", "GetBucketRequestPayment")
 async def get(store: S3Store, call: S3Call) -> Answer:
-    """Tell that a feature is off."""
+    """Report an unsupported feature as disabled."""
     call.access.require("configure", call.bucket)
     name = _setting(call)
     if name in _EMPTY:
@@ -79,7 +76,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 @operations.route("PUT /bucket?logging", "PutBucketLogging")
 @operations.route("PUT /bucket?requestPayment", "PutBucketRequestPayment")
 async def put(store: S3Store, call: S3Call) -> Answer:
-    """Accept a setting that keeps a feature off, and refuse any other."""
+    """Accept only a configuration that leaves the feature disabled."""
     call.access.require("configure", call.bucket)
     name = _setting(call)
     root, content = _EMPTY[name]
@@ -90,5 +87,4 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 
 
 def _setting(call: S3Call) -> str:
-    """Return the sub-resource of a call."""
     return next(name for name in (*_EMPTY, *_LISTS) if name in call.query)

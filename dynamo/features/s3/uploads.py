@@ -1,4 +1,4 @@
-"""Reads the body of an S3 upload from a request, in any of the forms in which clients send it."""
+"""Reads and verifies S3 request bodies, plain or aws-chunked."""
 
 from __future__ import annotations
 
@@ -35,10 +35,9 @@ _LENGTH = re.compile("[0-9]{1,18}")
 
 
 def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str = "") -> Upload:
-    """Return the upload of a PUT.
+    """Build the `Upload` for a PUT, to be encrypted with `key`.
 
-    `key` is the key to encrypt it with, as in `Upload`. `algorithm` is that of a part's checksum,
-    which is computed in any case. Without it, the client chooses.
+    `algorithm` forces a checksum algorithm, as the parts of a multipart upload require.
     """
     content, sent = _content(call, needs_length=True), read_digests(call)
     if not (algorithm or sent.checksums or sent.announced):
@@ -56,7 +55,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
 def store_object(
     store: S3Store, call: S3Call, upload: Upload, notes: Mapping[str, str]
 ) -> Awaitable[WriteResult]:
-    """Store an upload with these notes as the object that a call names."""
+    """Write an upload and its mutable metadata to the request's bucket and key."""
     return store.coordinator.put(
         call.bucket,
         call.key,
@@ -70,7 +69,7 @@ def store_object(
 
 
 def read_condition(call: S3Call) -> Condition | None:
-    """Return the condition on the object that a call writes, or None if it has none."""
+    """Return the precondition of a write, or None."""
     if OF_WRITES.isdisjoint(call.fields):
         return call.access.guard_of(call.bucket, call.key)
     tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
@@ -85,10 +84,9 @@ async def read_document(
     needs_digest: bool = False,
     has_checksum: bool = True,
 ) -> bytes:
-    """Return the whole body of a request, if it fits the digests that the client sent.
+    """Read a whole request body and verify its digests (see `read_digests`).
 
-    `has_checksum` is described at `read_digests`. Raise `TooLarge` if the body has more than
-    `limit` bytes, and `S3Error` if it needs a digest and has none.
+    Raise `TooLarge` above `limit` bytes, and `S3Error` if a required digest is missing.
     """
     sent = read_digests(call, has_checksum=has_checksum)
     if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
@@ -97,15 +95,12 @@ async def read_document(
 
 
 def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
-    """Return the content of the body, without the frames that it may have.
-
-    Without a length, a request has no body. If it `needs_length`, `S3Error` is raised then.
-    """
+    """Return the body, decoding aws-chunked. If `needs_length`, reject one without a length."""
     fields = call.fields
     payload = fields.get(b"x-amz-content-sha256", b"")
     is_framed = b"aws-chunked" in fields.get(b"content-encoding", b"").lower()
     if payload and b"x-amz-decoded-content-length" not in fields:
-        is_framed = False  # The client only passes on a Content-Encoding that it has got.
+        is_framed = False  # The client is only forwarding a stored Content-Encoding.
     if payload.startswith(b"STREAMING-"):
         is_framed = True
         if _FRAMED.fullmatch(payload) is None:

@@ -38,7 +38,7 @@ operations = Operations()
 
 @operations.route("GET /bucket?versioning", "GetBucketVersioning")
 async def get_versioning(store: S3Store, call: S3Call) -> Answer:
-    """Tell if a bucket keeps all versions. If it never did, the answer has no status."""
+    """Return the versioning status, which is omitted if versioning was never enabled."""
     call.access.require("see", call.bucket)
     bucket = call.known_bucket
     status = versioning_of(bucket.properties)
@@ -47,7 +47,7 @@ async def get_versioning(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?versioning", "PutBucketVersioning")
 async def put_versioning(store: S3Store, call: S3Call) -> Answer:
-    """Enable versioning, or suspend it. Old versions stay in both cases."""
+    """Enable or suspend versioning. Existing versions are retained."""
     root = parse(await read_document(store, call), "VersioningConfiguration")
     status = child_text(root, "Status")
     if status is None:
@@ -75,7 +75,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
                 "Versioning requires last-write-wins, but this bucket keeps siblings. First run: "
                 f"dynamo bucket set {call.bucket} --conflicts latest",
             )
-        # The document keeps the stamp of the first request, which `latest_null` uses.
+        # An unchanged entry must keep its timestamp, which `latest_null` relies on.
         return {} if properties.document(VERSIONING) == text else {VERSIONING: text}
 
     await change_configuration(store, call, edit)
@@ -130,7 +130,6 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
 
 
 def _entry(listed: FileVersion, encode: Encoder, owner: str, metadata: str) -> str:
-    """Return the element for a version or a delete marker."""
     version = listed.version
     if listed.is_delete_marker and (author := author_of(version)):
         owner = author_element(author)

@@ -1,4 +1,4 @@
-"""XML of the S3 API. Answers are built as text, which is seven times faster than with a library."""
+"""Parses and generates S3 XML. String building is seven times faster than an XML library."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """Matches characters that XML 1.0 cannot contain."""
 
 _NOT_PLAIN = re.compile("[^ -%'-;=?-\ud7ff]")
-"""Matches at least all characters that `text` changes."""
+"""Matches a superset of the characters that `text` escapes."""
 
 MARKS_MAX = 50_000
-"""Tags and attributes that a request's XML may have. Each costs more time than its bytes. This is
-enough to delete 1000 objects."""
+"""Maximum XML tags and attributes per request, to bound parse time. Enough for 1000 deletes."""
 
 
 class Name(str):
-    """A name in a listing. Clients ask for it next, so another one must not stand in its place."""
+    """An object key in a listing, which must be escaped losslessly so that clients can request
+    it."""
 
     __slots__ = ()
 
@@ -39,14 +39,14 @@ def element(name: str, value: object = None, *children: str) -> str:
 
 
 def text(value: object) -> str:
-    """Return a value as XML text. Characters that XML cannot contain become question marks.
+    """Escape a value for XML, replacing illegal characters with question marks.
 
-    In a `Name` they become references, as on AWS. Some parsers read these, and the others fail.
+    In a `Name` they become character references, as on AWS, although some parsers reject those.
     """
     if isinstance(value, bool):
         return "true" if value else "false"
     said = str(value)
-    if not _NOT_PLAIN.search(said):  # This is the usual case, and a listing has thousands of texts.
+    if not _NOT_PLAIN.search(said):  # Fast path: a listing has thousands of values.
         return said
     # A parser would read a bare carriage return as a line feed.
     said = escape(said, {"\r": "&#13;"})
@@ -66,12 +66,12 @@ def xml_answer(root: str, children: Iterable[str]) -> Answer:
 def parse(
     data: bytes, root: str, error: str = "MalformedXML", marks_max: int = MARKS_MAX
 ) -> ElementTree.Element:
-    """Return the root element of a request's XML, without namespaces.
+    """Parse and validate an XML body, and return its root element without namespaces.
 
-    Raise `S3Error` with the code `error` if it is no XML, has another root or too many elements,
-    declares a document type, or does not follow its schema (`validation.documents`).
+    Raise `S3Error` with the code `error` for malformed XML, a wrong root, too many elements, a DTD
+    or a schema violation (`validation.documents`).
     """
-    # An attribute has two quotes. The names of objects may have many other characters `=`.
+    # Estimate attributes by quotes too, because object keys may contain many `=`.
     quotes = data.count(b'"') + data.count(b"'")
     if data.count(b"<") + min(data.count(b"="), quotes // 2) > marks_max:
         raise S3Error(400, error, "The body has too many elements.")
@@ -86,15 +86,11 @@ def parse(
 
 
 def child_text(parent: ElementTree.Element, name: str) -> str | None:
-    """Return the text of a child element, or None if there is no such child."""
     return parent.findtext(name)
 
 
 def read_date(text: str, code: str) -> int:
-    """Return a date in ISO 8601 as milliseconds since the epoch.
-
-    Raise `S3Error` with this code if it is not valid.
-    """
+    """Parse an ISO 8601 date into epoch milliseconds, or raise `S3Error` with `code`."""
     try:
         # XML allows only the form with hyphens, and Python also reads the one without.
         moment = datetime.fromisoformat(text.strip() if "-" in text[:5] else "")

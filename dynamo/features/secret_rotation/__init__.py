@@ -1,13 +1,12 @@
-"""Changes the cluster's secret while all nodes run.
+"""Rotates the cluster secret without downtime.
 
-The change is an entry of the table of buckets, which each member follows. It calls
-`Kernel.use_secrets`, and is a `ProblemSource`.
-docs/internals/features/secret-rotation.md says why it is safe.
+The rotation's state is a bucket table entry. Each member watches it and calls `Kernel.use_secrets`.
+See docs/internals/features/secret-rotation.md for the safety argument.
 
-    rules      the steps, and the secrets that a member has in each
-    messages   the query for a member's progress, and the delivery of a secret
-    member     the secrets of this member: on its disk, and in use
-    service    begins a change, and leads it from step to step
+    rules      the steps, and the secrets that a member holds in each
+    messages   progress queries and secret delivery
+    member     stores and applies this member's secrets
+    service    starts a rotation and advances its steps
     api        `/v1/secret`
     command    `dynamo secret`
 """

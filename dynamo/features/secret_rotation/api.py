@@ -1,4 +1,4 @@
-"""The API that changes the cluster's secret. No answer has the secret: only nodes know it."""
+"""The `/v1/secret` routes for rotating the cluster secret. Responses never contain the secret."""
 
 from __future__ import annotations
 
@@ -51,8 +51,6 @@ class _SecretState(msgspec.Struct):
 
 @attrs.define(eq=False)
 class SecretApi:
-    """The routes below `/v1/secret`."""
-
     changes: SecretChanges
     cluster: str
 

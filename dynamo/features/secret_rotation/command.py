@@ -48,7 +48,7 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
             "next to the encrypted files. New nodes will need it to join.",
             yes,
         )
-    # A second try could begin a second change.
+    # A retry could start a second rotation.
     answer = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
     until, shown = session.timing.now() + timeout, 0
     while True:
@@ -125,7 +125,7 @@ def drop_ca(session: Session, yes: bool) -> None:
     confirm("Clients with a ca.pem from before the rotation will be locked out. Continue?", yes)
     stored = read_login()
     is_own = bool(stored.ca) and stored.ca == session.login.ca
-    if is_own:  # Whatever becomes of the request, the login works.
+    if is_own:  # Trust both CAs, so that the login works even if the request fails.
         store_login(stored._replace(ca=stored.ca + ca))
     client.ask("DELETE", "/v1/secret/ca")
     if is_own:

@@ -1,4 +1,4 @@
-"""The secrets of this member. They are on its disk before it uses them."""
+"""Persists this member's cluster secrets before putting them into use."""
 
 from __future__ import annotations
 
@@ -16,23 +16,22 @@ from dynamo.kernel.assembly.kernel import Kernel
 
 
 class OwnSecrets:
-    """The secrets that this member has now. The configuration has those of its start."""
+    """This member's current cluster secrets, which may differ from those it started with."""
 
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
         self._kernel, self._preparation, self._sealing = kernel, preparation, sealing
         self._cluster, stored = preparation.config.cluster, preparation.rotated
         self.present = replace(stored, secrets=self._cluster.secrets)
         self.certificate_secrets = preparation.certificate_secrets
-        """As `Preparation.certificate_secrets`."""
         self.on_change: Callable[[], object] = lambda: None
-        """Called when clients need another certificate."""
+        """Called when the client-facing TLS certificate may need to be reissued."""
         self.fault = ""
-        """The reason why this member has not taken the present step, or ""."""
+        """Why this member could not apply the current rotation step, or ""."""
         self._remember_former()
 
     @property
     def obstacle(self) -> str:
-        """A sentence that says why the settings allow no change of the secret, or ""."""
+        """Why this member's configuration prevents a rotation, or ""."""
         if not self._cluster.secrets:
             return "It has no secret. `dynamo expand` gives the cluster one."
         if self._cluster.accepts_open:
@@ -43,11 +42,10 @@ class OwnSecrets:
 
     @property
     def is_configured_former(self) -> bool:
-        """True if the settings have a secret that the cluster has given up."""
+        """True if the configuration contains a retired secret."""
         return not set(self._preparation.configured_secrets).isdisjoint(self.present.former)
 
     def describe(self) -> SecretsReply:
-        """Return the answer to another member."""
         fingerprints = tuple(map(fingerprint, self.present.secrets))
         is_configured = bool(self._preparation.configured_secrets)
         return SecretsReply(fingerprints, self.obstacle or self.fault, is_configured)
@@ -69,7 +67,8 @@ class OwnSecrets:
         self.on_change()
 
     def _remember_former(self) -> None:
-        """Keep what was made with former secrets usable. No member can prove itself with them."""
+        """Keep retired secrets for decryption and context tokens, but not for peer
+        authentication."""
         self._sealing.former_secrets = former = self.present.former
-        # Clients still have contexts from before the last rotation, which may have had two rounds.
+        # Clients may hold context tokens from before the last rotation, which can have two rounds.
         self._kernel.coordinator.tokens.use_secrets([*self._sealing.cluster_secrets, *former[:2]])

@@ -7,20 +7,18 @@ from dynamo.kernel.wire.protocol import SECRET_DELIVERY, TWIN_TRIES
 
 
 class SecretsReply(PeerReply, frozen=True, tag=130):
-    """The reply to `SecretsRead`."""
-
     fingerprints: tuple[bytes, ...]
-    """Those of the accepted secrets, the one that the member uses first."""
+    """Fingerprints of the accepted secrets, the active one first."""
 
     obstacle: str
-    """A sentence that says why the member cannot change its secrets, or ""."""
+    """Why the member cannot rotate its secrets, or ""."""
 
     is_configured: bool
-    """True if its settings have a secret, and not only its data directory."""
+    """True if the member's configuration contains a secret."""
 
 
 class SecretsRead(PeerRequest[SecretsReply], frozen=True, tag=130):
-    """Ask a member which secrets it has stored, and has in use."""
+    """Query which cluster secrets a member has persisted and applied."""
 
     lane = RELAYS
     since = TWIN_TRIES

@@ -1,7 +1,7 @@
-"""The steps of a rotation of the cluster secret, and the secrets that a member has in each.
+"""The state machine of a cluster secret rotation.
 
-A step begins only when all members have taken the one before. So no two members are more than one
-step apart, and each accepts what the other uses.
+A step starts only after all members have completed the previous one. Members are thus at most one
+step apart, and always accept each other's active secret.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from dynamo.config.rotated_secrets import RotatedSecrets
 
 ACCEPT, USE, DROP = 1, 2, 3
-"""The steps: members accept the new secret too, then they use it, and then they refuse the old."""
+"""The rotation steps: also accept the new secret, switch to it, and reject the old one."""
 
 
 class SecretChange(msgspec.Struct, frozen=True, array_like=True):
@@ -23,7 +23,6 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
 
     step: int
     old: bytes
-    """The fingerprint of the old secret."""
 
     new: bytes
     """The fingerprint of the new secret. Empty until the leader has generated it."""
@@ -32,7 +31,8 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
     """The new secret under a sealing key. Empty in the last step, and if hosts are excluded."""
 
     sealed_for_clients: bytes
-    """`RotatedSecrets.for_clients`, encrypted. Nodes that join later get it from here."""
+    """The encrypted secret from which the client-facing CA is derived, for nodes that join
+    later."""
 
     without: tuple[str, ...] = ()
     """The excluded hosts."""
@@ -41,10 +41,10 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
     """If hosts are excluded, the only hosts to which the leader sends the new secret."""
 
     is_exposed: bool = False
-    """True if a host was excluded when the new secret was already in use. Another one follows."""
+    """True if a host was excluded after the new secret came into use, forcing a second round."""
 
     sealed_linked: tuple[bytes, ...] = ()
-    """`RotatedSecrets.linked`, encrypted."""
+    """The encrypted secrets of the intermediate client-facing CAs (`RotatedSecrets.linked`)."""
 
     def exclude(self, hosts: Collection[str], members: Collection[str]) -> SecretChange:
         """Return a rotation that ends with a secret which `hosts` have never been able to read.
@@ -66,14 +66,13 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
         return tuple(dict.fromkeys((*self.without, *joined)))
 
     def advance(self) -> SecretChange:
-        """Return the rotation in its next step."""
         if self.is_exposed:
             return replace(self, step=ACCEPT, old=self.new, new=b"", is_exposed=False)
         sealed = self.sealed_new if self.step == ACCEPT else b""
         return replace(self, step=self.step + 1, sealed_new=sealed)
 
     def is_taken(self, fingerprints: tuple[bytes, ...]) -> bool:
-        """Return True if a member with these secrets has taken the present step."""
+        """Return True if a member with these secrets has completed the current step."""
         if self.step == ACCEPT:
             return self.new in fingerprints
         if self.step == USE:
@@ -82,15 +81,15 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 def fingerprint(secret: str) -> bytes:
-    """Return what stands for a secret in entries and messages."""
+    """Return the hash that identifies a secret in entries and messages."""
     return hashlib.blake2b(secret.encode(), digest_size=16, person=b"cluster secret").digest()
 
 
 def follow(own: RotatedSecrets, change: SecretChange, new: str, for_clients: str) -> RotatedSecrets:
-    """Return the secrets that a member must have in the current step. `new` is "" if unknown.
+    """Return the secrets that a member must hold in the current step. `new` is "" if unknown.
 
-    A member never goes back, so a state that it learns late does no harm. One whose secrets the
-    change does not know keeps them: an operator has given them since.
+    A member never reverts a step, so stale state is harmless. Secrets unrelated to the rotation are
+    kept, because an operator must have set them later.
     """
     known = {fingerprint(secret): secret for secret in own.secrets}
     old, new = known.get(change.old), known.get(change.new, new)

@@ -1,10 +1,10 @@
-"""Starts a rotation of the cluster secret, follows it, and leads it from step to step.
+"""Starts cluster secret rotations, applies each step locally, and advances the steps.
 
-The leader is the first member by name. It asks all others whether they have taken the current step,
-and then stores the next. If several act as leader, the ballots of the entry let only one succeed.
+The leader is the first member by name. It stores the next step once all members confirm the current
+one. If several act as leader, the entry's ballots let only one succeed.
 
 If hosts are excluded, the new secret is never stored in the replicated entry. The leader generates
-it and sends it to each recipient, and there is no request by which a member could ask for it.
+it and pushes it to each recipient; members cannot request it.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import spoken_names
 
 LOOK_S = 0.5
-"""Seconds between two looks while a change is under way."""
+"""Polling interval during a rotation."""
 
 ASK_S = 3.0
-"""Seconds that a member has for its answer."""
+"""Timeout for a member's reply."""
 
 LINKED_MAX = 4
 """Intermediate authorities that stay valid for clients. Each adds a certificate to the chain."""
@@ -55,7 +55,7 @@ log = make_logger()
 
 
 class SecretChanges:
-    """The part of one member in changes of the secret."""
+    """Runs secret rotations on one member."""
 
     def __init__(self, kernel: Kernel, own: OwnSecrets, sealing: SealingKeys) -> None:
         self.own, self._sealing = own, sealing
@@ -66,26 +66,22 @@ class SecretChanges:
         """The secret that this member last received from the leader, or generated as leader."""
 
     def handlers(self) -> dict[Any, Any]:
-        """Return the answers to other members, for `LocalReplica.handlers`."""
         return {
             SecretsRead: lambda op: succeed(self.own.describe()),
             SecretDelivery: lambda op: maybeDeferred(self._receive, op),
         }
 
     def start(self) -> None:
-        """Follow the latest change, and those to come."""
+        """Watch the bucket table for current and future rotations."""
         self._buckets.table.watch_entries(self._note_entry)
 
     def stop(self) -> None:
-        """Stop."""
         self._looks.stop()
 
     @property
     def latest(self) -> SecretChange | None:
-        """The latest change that this member knows, None if there was none."""
+        """The latest rotation known to this member, if any."""
         return _read(self._buckets.table.get(SECRET_CHANGE))
-
-    # Requests of operators.
 
     async def begin(self, without: Collection[str]) -> None:
         """Start a rotation, or continue the current one. The hosts `without` are excluded.
@@ -135,7 +131,7 @@ class SecretChanges:
         return change.excluded_of(self._hosts())
 
     async def drop_authority(self) -> None:
-        """Let clients' certificates come from the present secret. Raises as `begin` does."""
+        """Switch client-facing certificates to the CA of the current secret."""
         before = _read(await self._buckets.latest(SECRET_CHANGE))
         if before is not None:
             if before.step != DROP:
@@ -143,7 +139,7 @@ class SecretChanges:
             await self._replace(before, replace(before, sealed_for_clients=b"", sealed_linked=()))
 
     async def ask_all(self, without: Collection[str]) -> dict[str, SecretsReply | None]:
-        """Return the answer of each member outside these hosts, None if it gives none."""
+        """Query the secrets of all members not in `without`. None means no reply."""
         names, view = self._members(without), self._view
         asked = filter(view.is_healthy, names)
         replies, _ = await ask_members(view, self._clock, asked, SecretsRead(), ASK_S)
@@ -185,7 +181,7 @@ class SecretChanges:
                 raise _refusal(f"{host_of(name)} is still finishing the last rotation. Try again.")
 
     async def _replace(self, before: SecretChange | None, after: SecretChange) -> None:
-        """Store a change in the place of `before`. Raise `NotReady` if that is not the latest."""
+        """Compare-and-swap the rotation state. Raise `NotReady` if `before` is stale."""
         content = msgspec.msgpack.encode(after)
         raced = NotReady("Another request is rotating the secret. Try again.")
 
@@ -201,8 +197,6 @@ class SecretChanges:
             await self._buckets.make(SECRET_CHANGE, BucketProperties(entry=content), change=False)
         except BucketExists:
             raise raced from None
-
-    # The work in the background.
 
     def _note_entry(self, entry: Bucket) -> None:
         if entry.name == SECRET_CHANGE:
@@ -220,7 +214,7 @@ class SecretChanges:
         self.own.fault = ""
         if change.step == DROP:
             return None
-        with suppress(DynamoError):  # Too few members are up, or another one was faster.
+        with suppress(DynamoError):  # No quorum, or another leader won.
             await self._lead(change)
         return LOOK_S
 
@@ -294,7 +288,7 @@ class SecretChanges:
         raise NotReady("This node cannot decrypt the new secret yet.")
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a change that has not ended, and settings that a change has left behind."""
+        """Report an unfinished rotation, or a retired secret in the configuration."""
         node, change = host_of(self._view.name), self.latest
         if change is not None and (change.step != DROP or self.own.fault):
             yield Problem(

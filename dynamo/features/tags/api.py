@@ -1,4 +1,4 @@
-"""Read and replace the tags of a file."""
+"""The `/v1/buckets/{bucket}/tags/{key}` routes, which read and replace a file's tags."""
 
 from __future__ import annotations
 
@@ -38,8 +38,6 @@ class _FileTags(msgspec.Struct, forbid_unknown_fields=True):
 
 @attrs.define(eq=False)
 class FileTagsApi:
-    """The routes `/v1/buckets/{bucket}/tags/{key}`."""
-
     coordinator: Coordinator
     authorize: Callable[[Request, str, str, Version, str | None], None]
     """`require_tag_access`. It is injected because access control imports this package."""

@@ -1,7 +1,6 @@
-"""Tags of objects and buckets: pairs of names and values that clients choose.
+"""Validates and encodes tags, which are stored as a query string: `project=x&stage=test`.
 
-They are stored as one text in the form of a URL's query, such as `project=x&stage=test`. The limits
-are those in "Categorizing your storage using tags" of the AWS documentation.
+The limits follow "Categorizing your storage using tags" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Version
 
 TAGS = "tags"
-"""Name of the note of a version, and of the document of a bucket, that has the tags."""
+"""Name of the version attribute, and of the bucket configuration entry, that stores tags."""
 
 OBJECT_TAGS_MAX = 10
 BUCKET_TAGS_MAX = 50
@@ -32,7 +31,7 @@ class InvalidTags(CallersFault):
 
 
 def encode_tags(tags: Iterable[tuple[str, str]], most: int = OBJECT_TAGS_MAX) -> str:
-    """Return the text to store for tags. Raise `InvalidTags` if one is not valid, or too many."""
+    """Encode tags for storage. Raise `InvalidTags` if any is invalid or there are too many."""
     pairs = list(tags)
     if len(pairs) > most:
         raise InvalidTags(f"There are {len(pairs)} tags, but at most {most} are allowed.")
@@ -53,12 +52,11 @@ def encode_tags(tags: Iterable[tuple[str, str]], most: int = OBJECT_TAGS_MAX) ->
 
 
 def decode_tags(text: str) -> dict[str, str]:
-    """Return the tags in a stored text, in the order in which the client sent them."""
+    """Decode stored tags, preserving their order."""
     return dict(parse_qsl(text, keep_blank_values=True)) if text else {}
 
 
 def tags_of(version: Version) -> dict[str, str]:
-    """Return the tags of a version."""
     return decode_tags(text_of(version.notes, TAGS)) if version.notes else {}
 
 

@@ -1,11 +1,10 @@
-"""Traces: the requests for buckets and files that run in the cluster, and where they spend their
-time.
+"""Live request tracing with a latency breakdown.
 
-Each request keeps its times all along (`dynamo.runtime.timeline`). So a trace also explains a
-request that began before it. Requests that have ended come through the server's seam `Audit`.
+Every request records its timings (`dynamo.runtime.timeline`), so a trace also covers requests that
+started before it. Completed requests arrive through the `Audit` extension point.
 
-    messages   a traced request, and the question to a member
-    tracer     the requests of one process
+    messages   the trace record and the peer request
+    tracer     collects the requests of one process
     api        `GET /v1/trace`
     command    `dynamo trace`
 """

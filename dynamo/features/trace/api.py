@@ -1,4 +1,4 @@
-"""The requests that run in the whole cluster."""
+"""`GET /v1/trace`: collects request traces from all members."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
 from dynamo.rest.parameters import SECONDS, read_query
 
 REQUESTS_MAX = 3000
-"""Requests that all members together are asked for."""
+"""Maximum traces requested from all members together."""
 
 PAST_S = 600.0
 PATIENCE_S = 2.0
@@ -46,8 +46,6 @@ class _Trace(msgspec.Struct):
 
 @attrs.define(eq=False)
 class TraceApi:
-    """The route `/v1/trace`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()

@@ -1,4 +1,4 @@
-"""The verb `dynamo trace`."""
+"""The subcommand `dynamo trace`."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from dynamo.text.phrases import latency, moment, printable
 
 EVERY_S = 1.0
 OVERLAP_S = 3.0
-"""Seconds by which a question reaches back into the last one, because it may arrive late."""
+"""Overlap between polling windows, so that a delayed poll misses nothing."""
 
 RUNNING_S = 1.0
-"""A request is shown before its end if it has taken so long, and again each time that doubles."""
+"""A running request is printed after this duration, and again whenever its duration doubles."""
 
 PLACES_MAX = 4
 
@@ -64,11 +64,11 @@ def command(
 
 @attrs.define
 class _Printer:
-    """Prints what is new in each answer."""
+    """Prints traces, skipping those already shown by an earlier poll."""
 
     session: Session
     _shown: dict[tuple[str, int, bool], float] = attrs.field(factory=dict)
-    """The seconds with which each request of the last answer was printed, running or ended."""
+    """The duration last printed, by (node, request number, is running)."""
 
     _remarks: set[str] = attrs.field(factory=set)
 

@@ -1,4 +1,4 @@
-"""The message by which a member asks another for its requests."""
+"""Peer messages for collecting request traces."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class TracedRequest(msgspec.Struct, frozen=True):
 
 
 class TraceFilter(msgspec.Struct, frozen=True):
-    """The requests that somebody wants to see. `file` and `key` are those of an `AuditQuery`."""
+    """Selects the requests to trace. `file` and `key` work as in `AuditQuery`."""
 
     file: str = ""
     key: str = ""
@@ -49,11 +49,9 @@ class TraceFilter(msgspec.Struct, frozen=True):
 
 
 class TraceReply(PeerReply, frozen=True, tag=121):
-    """The reply to `TraceRead`."""
-
     requests: list[TracedRequest]
     is_cut: bool
-    """True if there were more. The slowest are sent."""
+    """True if the reply was truncated to the slowest requests."""
 
 
 class TraceRead(PeerRequest[TraceReply], frozen=True, tag=121):

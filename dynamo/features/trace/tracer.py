@@ -1,4 +1,4 @@
-"""The requests of one process: those that run, the last slow ones, and all while somebody looks."""
+"""Tracks one process's slow requests, and all matching requests while a trace is active."""
 
 from __future__ import annotations
 
@@ -20,32 +20,30 @@ from dynamo.text.timestamps import timestamp
 
 SLOW_S = 0.25
 SLOW_MAX = 100
-"""So many requests that took longer than `SLOW_S` are kept, even if nobody looks."""
+"""Number of slow requests retained even when no trace is active."""
 
 WATCHED_MAX = 2000
 WATCH_S = 10.0
-"""Seconds after a question in which all requests that it asks for are kept."""
+"""How long a trace filter stays active after a poll."""
 
 FILTERS_MAX = 8
 
 _Ended = tuple[float, TracedRequest]
-"""A request behind the time at which it ended, by the reactor's clock."""
+"""(completion time on the reactor's clock, request)."""
 
 
 @attrs.define(eq=False)
 class Tracer:
-    """The requests to the member `name`."""
-
     name: str
     env: Environment
 
     _slow: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=SLOW_MAX))
     _watched: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=WATCHED_MAX))
     _filters: BoundedMap[TraceFilter, float] = attrs.field(factory=lambda: BoundedMap(FILTERS_MAX))
-    """The time until which each is in use, the earliest first."""
+    """The active filters and their expiry times."""
 
     def record(self, request: Request) -> None:
-        """Keep a request that has ended, if it was slow or somebody looks."""
+        """Retain a completed request if it was slow or matches an active filter."""
         now = self.env.reactor.seconds()
         took = now - request.started
         if not (request.foreground and (took >= SLOW_S or self._filters)):
@@ -61,7 +59,7 @@ class Tracer:
             self._watched.append((now, traced))
 
     def read(self, running: Iterable[Request], asked: TraceRead) -> TraceReply:
-        """Answer the question of a member, and keep what it asks for from now on."""
+        """Return the matching traces, and activate the filter for `WATCH_S`."""
         now, watched = self.env.reactor.seconds(), self._watched
         self._filters[asked.wanted] = now + WATCH_S
         since = now - asked.past_s
@@ -96,7 +94,7 @@ class Tracer:
         )
 
     def _word(self, place: str) -> str:
-        """Return a place of a timeline as `TracedRequest.spent` has it."""
+        """Convert a timeline label into a key of `TracedRequest.spent`."""
         if place.startswith(":"):
             return place[1:]
         return "disk" if place == self.name else f"node {place}"

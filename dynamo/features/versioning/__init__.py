@@ -1,13 +1,13 @@
-"""Versioning: buckets that keep every version of a file.
+"""Object versioning.
 
-`service.VersionedFiles` is the coordinator's `Files` for such buckets. The keys of versions are a
-format of the kernel (`dynamo.kernel.model.formats.versions`).
+`service.VersionedFiles` implements the coordinator's `Files` extension point. The kernel defines
+the record keys of versions (`dynamo.kernel.model.formats.versions`).
 
-    rules/           the order of versions, and what each notes of those before it
-    service          writing, reading and listing the current files
-    reader           scanning a file for its newest version, and for those of earlier tries
-    listing          pages of all versions
-    version_changes  changing the notes of a version, and deleting it for good
-    api, verb        the routes under /v1, and `dynamo versions`
-    counter          the storage's `FileCounter`, with `version_counts` and `restored_bytes`
+    rules/           version ordering, and history metadata for restores
+    service          writes, reads and lists current versions
+    reader           finds the newest version, and those written by earlier attempts
+    listing          paginated listings of all versions
+    version_changes  metadata updates and permanent deletion
+    api, command     the REST routes, and `dynamo versions`
+    counter          file and byte counts, with `version_counts` and `restored_bytes`
 """

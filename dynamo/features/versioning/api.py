@@ -1,7 +1,4 @@
-"""Old versions of files, in buckets with versioning.
-
-Both routes need the right that S3 asks for a listing of versions.
-"""
+"""REST routes that list versions and deleted files. Both require `s3:ListBucketVersions`."""
 
 from __future__ import annotations
 
@@ -30,7 +27,6 @@ from dynamo.text.timestamps import timestamp
 Versioning = Literal["off", "on", "paused"]
 
 PAGE = 1000
-"""Versions on a page, at most."""
 
 _STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
 _NEXT_PAGE: Named = {"start_after": about(str, "The `next` value of the previous page.")}
@@ -78,8 +74,6 @@ class _DeletedPage(msgspec.Struct):
 
 @attrs.define(eq=False)
 class VersionsApi:
-    """The routes that list versions."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -138,11 +132,11 @@ class VersionsApi:
         )
         gone = list(page.prefixes)
         if gone:
-            # Each file or folder that exists has a version, so this page reaches at least as far.
+            # Every live file has a version, so this listing covers at least the same key range.
             live = await self.coordinator.list(name, start_after=after, limit=PAGE, **asked)
             gone = sorted(set(gone) - set(live.prefixes))
         last = "" if page.next is None else page.next[0]
-        # If rules have removed all content of a file, only its delete marker is left.
+        # Omit files whose versions have all expired, leaving only a delete marker.
         kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
         objects = [
             _DeletedFile(each.key, timestamp(written_ms(each)), author_of(each.version))
@@ -153,12 +147,10 @@ class VersionsApi:
 
 
 def bucket_name(encoded: str) -> str:
-    """Return the name of the bucket in a path."""
     return check_bucket(decode_path(encoded.encode()))
 
 
 def versioning_word(properties: BucketProperties) -> Versioning:
-    """Return the state of a bucket's versioning: "off", "on" or "paused"."""
     return _STATES[versioning_of(properties)]
 
 

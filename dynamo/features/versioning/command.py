@@ -1,4 +1,4 @@
-"""The verb `dynamo versions`."""
+"""The subcommand `dynamo versions`."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def _not_found(client: NodeClient, answer: NodeAnswer) -> Failure:
 
 
 def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:
-    """Return the row of a version. Its time is so exact that `restore --as-of` finds this one."""
+    """Format a version as a table row, with a time precise enough for `restore --as-of`."""
     written = moment(version["modified"], now, with_seconds=True)
     if shares_second:
         written = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", written)

@@ -15,26 +15,27 @@ from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 REST_STEPS = 10
-"""Steps between two looks at all buckets."""
+"""Idle steps between checks for buckets that need counting."""
 
 
 @attrs.define(eq=False)
 class VersionCounter:
-    """The `FileCounter` of a node. Its steps are part of the task `census`."""
+    """Implements the storage layer's `FileCounter`. The `census` task calls `step`."""
 
     records: RecordStore
     _waiting: list[tuple[bytes, bool]] = attrs.field(factory=list)
-    """The ids of buckets, each with True if its pass has to begin anew."""
+    """Buckets to scan, as (bucket ID, whether to restart the scan)."""
 
     _doubted: set[bytes] = attrs.field(factory=set)
-    """The buckets whose count has disagreed with their size. That may be wrong as well."""
+    """Buckets already rescanned after a count mismatch. Once is enough: the total may be wrong
+    too."""
 
     _rest: int = 0
 
     def count_change(
         self, txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
     ) -> None:
-        """Count the change of an owned record, if it is a version of a file with several."""
+        """Update the counts after a version record owned by this node has changed."""
         count = version_counts.read_count(txn, bucket_id)
         name, is_companion, _ = key.partition(b"\0")
         if (count is None and not is_companion) or not name:
@@ -56,7 +57,7 @@ class VersionCounter:
         )
 
     async def step(self) -> bool:
-        """Count some files. Return True if there are more."""
+        """Count one batch of files. Return True if more remain."""
         if not self._waiting:
             self._rest -= 1
             if self._rest < 0:

@@ -31,19 +31,18 @@ class VersionPage:
     versions: tuple[FileVersion, ...]
     prefixes: tuple[str, ...]
     next: tuple[str, str] | None
-    """The key and the version's id after which the next page begins, None if this is the last one.
-    The id is empty after a common prefix."""
+    """The cursor (key, version ID), or None on the last page. A common prefix has an empty ID."""
 
 
 @attrs.frozen
 class _Resumed:
-    """The point at which a listing goes on."""
+    """The state needed to resume a version listing."""
 
     after: bytes
     """The last record that was listed."""
 
     key: str = ""
-    """The file whose other versions follow, "" if a new file follows."""
+    """The partially listed file, or "" if the page starts with a new file."""
 
     null: Version | None = None
     is_latest: bool = True
@@ -60,10 +59,9 @@ async def list_file_versions(
     options: RequestOptions,
     bounded: bool = False,
 ) -> VersionPage:
-    """Return at most `limit` versions and common prefixes, as `Coordinator.list` does for files.
+    """List at most `limit` versions and common prefixes. Raises `NoSuchBucket` and `QuorumNotMet`.
 
-    `start_after` has a key and the id of one of its versions. With an empty id, all versions of the
-    key are left out. Raises `NoSuchBucket` and `QuorumNotMet`.
+    `start_after` is (key, version ID). An empty ID skips all versions of that key.
     """
     replicas, (key, version_id) = coordinator.replicas, start_after
     found = await replicas.find_bucket(bucket)
@@ -92,7 +90,7 @@ async def _resume(
     version_id: str,
     latest: int,
 ) -> _Resumed:
-    """Return where a listing goes on after a version. `latest` is the `latest_null`."""
+    """Compute where a listing resumes after a version. `latest` comes from `latest_null`."""
 
     async def look(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""
@@ -106,8 +104,8 @@ async def _resume(
     null, newest = await replicas.scan_file(bucket_id, quorum, key, NEWEST, look)
     if version_id == NULL:
         if null is None:
-            # It was deleted since the last page. Begin again with the file's newest version,
-            # because to list a version twice is better than to leave one out.
+            # The null version was deleted since the last page. Restart at the file's newest
+            # version, because duplicates are safer than omissions.
             return _Resumed(key.encode())
         after = record_key(key, make_id(null_place(null, latest), SALT_MAX))
         return _Resumed(after.encode(), key, is_latest=False)

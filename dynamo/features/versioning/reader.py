@@ -1,7 +1,6 @@
-"""Finds versions of a file in a bucket that keeps all of them.
+"""Finds versions of a file in a versioned bucket.
 
-To find the newest version, a node asks the owners of the file for its record and its newest
-companions. So one exchange of messages is enough for most files.
+A file's version records are co-located, so finding the newest usually takes one round trip.
 """
 
 from __future__ import annotations
@@ -21,19 +20,18 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 
 NEWEST = 2
-"""Records that are fetched to find the newest version: the file's own, and its newest companion."""
+"""Records fetched to find the current version: the null version and the newest other one."""
 
 RETRIES_MAX = 100
-"""Versions among which an earlier try of a write is looked for."""
+"""Maximum versions searched for an earlier attempt of a write."""
 
 
 Try = tuple[str, Record]
-"""The id of a version that a try of a write has made, and its record. The version may be deleted
-since."""
+"""The ID and record of a version written by an earlier attempt. It may since have been deleted."""
 
 
 class VersionScan:
-    """The versions of files in order: by name, and the newest first in each file."""
+    """Iterates over versions by file name, newest first within each file."""
 
     def __init__(self, records: RecordScan, order: VersionOrder | None = None) -> None:
         self._records = records
@@ -42,7 +40,6 @@ class VersionScan:
         self._ended = False
 
     async def next(self) -> FileVersion | None:
-        """Return the next version, None at the end."""
         while not self._ready and not self._ended:
             found = await self._records.next()
             if found is None:
@@ -51,7 +48,7 @@ class VersionScan:
             else:
                 self._ready.extend(self._order.add(found[0].decode(), found[1]))
                 file, _, companion = found[0].partition(b"\0")
-                if companion[:1] > VERSION_MARK:  # No version follows, but maybe many parts.
+                if companion[:1] > VERSION_MARK:  # Past the versions: skip multipart records.
                     self._records.skip(file + b"\0")
         return self._ready.popleft() if self._ready else None
 
@@ -67,7 +64,7 @@ class VersionScan:
 
 @attrs.define(eq=False)
 class _TriesScan:
-    """The records of a file, of which those that the tries of a write have made are noted."""
+    """Wraps a record scan, and collects the versions written by attempts of `write`."""
 
     records: RecordScan
     write: bytes
@@ -92,12 +89,11 @@ async def find_newest(
     *,
     full: bool = False,
 ) -> tuple[FileVersion | None, tuple[str, ...]]:
-    """Return the newest version of a file, which may be a delete marker, or None.
+    """Return a file's newest version or delete marker (or None), and the nodes that replied.
 
-    If `full` is true, the version most likely has its content. The result also names the nodes
-    that answered. Raises `QuorumNotMet`, also if too few owners can read a version that may be
-    the newest. Older versions need not be readable. If the `quorum` is exact, a majority has
-    all records on which the result rests.
+    `full` also fetches the content, on a best-effort basis. For a linearizable read
+    (`quorum.is_exact`), the records used are first confirmed on a majority. Raises `QuorumNotMet`,
+    also if too few owners can read a version that may be the newest. Older ones may be unreadable.
     """
     latest = latest_null(bucket.properties)
 
@@ -120,10 +116,9 @@ async def find_newest(
 async def find_tries(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
 ) -> tuple[FileVersion | None, list[Try]]:
-    """Return the newest version of a file, and what the tries of a write have made.
+    """Return a file's newest version, and the versions from attempts of `write`, newest first.
 
-    Tries that did not know of each other may have made several versions. The newest comes
-    first. Those that are too old for another try are not looked at.
+    Concurrent attempts may each have created one. The search stops at the idempotency window.
     """
     oldest = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
@@ -144,10 +139,7 @@ async def find_tries(
 async def changed_by(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
 ) -> str:
-    """Return the id of the version whose notes a write has changed, "" if there is none.
-
-    The change counts even if a later one has replaced it.
-    """
+    """Return the ID of the version whose metadata `write` changed, even if superseded, or ""."""
 
     async def find(merge: MergedScan) -> str:
         for _ in range(RETRIES_MAX):
@@ -162,5 +154,5 @@ async def changed_by(
 
 
 def _are_equal(record: Record, copies: dict[str, Record], quorum: QuorumOptions) -> bool:
-    """Return True if all nodes that a read asks have this record."""
+    """Return True if all R replicas returned the same versions of a record."""
     return len(copies) == quorum.r and all(map(record.has_same_versions, copies.values()))

@@ -1,9 +1,8 @@
-"""The bytes of restored versions, which count once for the size of their bucket.
+"""Tracks bytes shared by restored versions, so that they count once towards a bucket's size.
 
-A restored version has the content of an older one, its *origin*
-(`dynamo.features.versioning.rules.history`). Of all live versions with one origin, including the
-origin itself, all but one are *repeated*. A row of `meta` for each origin counts them, and one for
-each bucket has the sum of their bytes.
+A restored version shares the content of its origin version. Among the live versions with one
+origin, including the origin itself, all but one are duplicates ("repeated"). The `meta` table has a
+count for each origin and a byte total for each bucket.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ _NUMBERS = struct.Struct(">qq")
 
 
 def repeated_bytes(view: View, bucket_id: bytes) -> int:
-    """Return the bytes of all repeated versions that this node owns in a bucket."""
+    """Return the bytes that restores have duplicated in this node's share of a bucket."""
     return _read(view, _OF_BUCKET + bucket_id)[1]
 
 
 def note_change(
     txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
 ) -> None:
-    """Count the change of an owned record of a file, after it is stored."""
+    """Update the duplicate byte count after a version record was stored."""
     before, after = _live(old), _live(new)
     for version, change in ((before, -1), (after, 1)):
         if version is None or not version.size:
@@ -40,7 +39,7 @@ def note_change(
 
 
 def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, change: int) -> None:
-    """Change the number of the restored versions with an origin, and count its bytes again."""
+    """Adjust an origin's count of restored versions, and recompute its duplicate bytes."""
     name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
     row, total_row = _OF_ORIGIN + file.bucket_id + name, _OF_BUCKET + file.bucket_id
     count, repeated = _read(txn, row)
@@ -59,7 +58,7 @@ def _live(record: Record) -> Version | None:
 
 
 def _read(view: View, row: bytes) -> tuple[int, int]:
-    """Return the restored versions and the repeated bytes in a row. A corrupt one has none."""
+    """Return a row's (restored versions, duplicate bytes), or zeros if it is corrupt."""
     return _NUMBERS.unpack(read_sound_fact(view, row) or bytes(_NUMBERS.size))
 
 

@@ -1,11 +1,10 @@
-"""The files of a bucket that keeps all versions, as the coordinator writes, reads and lists them.
+"""Writes, reads and lists files in versioned buckets.
 
-A write looks for the newest version, and takes a higher stamp. So a version is never older than one
-that was acknowledged before.
+A write reads the newest version and picks a higher timestamp, so it follows every acknowledged
+write.
 
-Each version has a record of its own, so merging never joins the tries of a request that a client
-repeats. A retry looks for the version of an earlier try, and completes that. Tries that do not find
-each other make a version each.
+Each version is a separate record, so merging cannot deduplicate retries. Instead, a retry finds and
+completes the earlier attempt's version. Attempts that miss each other each create a version.
 """
 
 from __future__ import annotations
@@ -37,17 +36,15 @@ from dynamo.kernel.model.record import EMPTY, Record, Version
 
 @attrs.frozen
 class VersionedFiles:
-    """The coordinator's `Files` for buckets with versioning."""
+    """Implements the coordinator's `Files` extension point for versioned buckets."""
 
     replicas: Replicas
 
     async def write(self, bucket: Bucket, key: str, order: WriteOrder) -> WriteResult:
-        """Store a new version, or a delete marker. A repeated write gets the id that it had before.
+        """Store a new version or delete marker. A retry reuses the earlier attempt's version ID.
 
-        Earlier tries are looked for even if the client says that this is the first one. This
-        request may have waited at a sleeping node while the client repeated it elsewhere.
-
-        A version that nobody can read does not keep clients from storing a new one.
+        Even a first attempt searches for others, because it may have stalled while the client
+        retried on another node. An unreadable version does not block the write.
         """
         replicas, quorum, attempt = self.replicas, order.quorum, order.attempt
         draft = order.draft or with_author(
@@ -91,7 +88,7 @@ class VersionedFiles:
                 # The version `null` may have become a delete marker.
                 shown = tuple(map(_as_shown, found.record.versions))
                 return replace(found, record=replace(found.record, versions=shown))
-            # Somebody has deleted this version in the meantime, so look for the next one.
+            # The version was deleted concurrently. Find the next one.
 
     async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> Record:
         newest, _ = await find_newest(self.replicas, bucket, quorum, key)
@@ -101,7 +98,7 @@ class VersionedFiles:
         try:
             newest, _ = await find_newest(self.replicas, bucket, quorum, key)
         except QuorumNotMet:
-            # Operators look for copies above all when nodes are away.
+            # Fall back to R=1: operators need to locate replicas most when nodes are down.
             alone = self.replicas.quorum_for(bucket, RequestOptions(r=1), "look-up")
             newest, _ = await find_newest(self.replicas, bucket, alone, key)
         return record_key(key, newest.id if newest else NULL)
@@ -120,7 +117,7 @@ class VersionedFiles:
 
 @attrs.define(eq=False)
 class _CurrentFiles:
-    """The files of a bucket with versioning, each with its current version."""
+    """Iterates over the current version of each file."""
 
     versions: VersionScan
 
@@ -133,7 +130,6 @@ class _CurrentFiles:
         return None
 
     def skip(self, group: bytes) -> None:
-        """Skip all files whose names begin with `group`."""
         self.versions.skip(group.decode())
 
 
@@ -142,10 +138,10 @@ async def _first_version(merge: MergedScan) -> FileVersion | None:
 
 
 def _is_enough(version: Version, options: RequestOptions) -> bool:
-    """Return True if a version has as much of its content as a read wants."""
+    """Return True if a scanned version has all the data that the read needs."""
     return not version.stripped or (options.brief and version.chunk_size > 0)
 
 
 def _as_shown(version: Version) -> Version:
-    """Return the current version of a file as a read shows it. A delete marker is deleted."""
+    """Present a delete marker as a tombstone. Return other versions unchanged."""
     return replace(version, deleted=True, stripped=False) if is_delete_marker(version) else version

@@ -1,7 +1,6 @@
-"""Changes of stored versions that do not write their content again.
+"""Updates a version's mutable metadata without rewriting its content, or deletes the version.
 
-Clients may change the notes of a version (`dynamo.kernel.model.record`), and lifecycle rules
-delete versions. A newer version that somebody writes at the same time always stays.
+A newer version that is written concurrently is always preserved.
 """
 
 from __future__ import annotations
@@ -46,13 +45,10 @@ async def change_notes(
     attempt: Attempt | None = None,
     client_left: Callable[[], bool] = never_leaves,
 ) -> str:
-    """Change the notes of a file's newest version, or of that with the id `version_id`.
+    """Update the mutable metadata of the current version or of `version_id`, and return its ID.
 
-    `edit` gets the version and returns the new texts by name, "" for a note to delete. It may
-    refuse by an error. Return the version's id.
-
-    Raises `NoSuchFile` if there is no such version, and `ConcurrentVersions` if there are several
-    at the same place. Raises `Replaced` if the client repeats a change, and a newer one was made.
+    `edit` returns new attribute values by name, with "" to delete, or raises to abort. Raises
+    `NoSuchFile`, `ConcurrentVersions` (the file has siblings) and `Replaced` (a superseded retry).
     """
     clock, write = coordinator.clock, coordinator.replicas.write_id(attempt)
     with coordinator.replicas.in_flight.work():
@@ -63,7 +59,7 @@ async def change_notes(
         kept = await _keep_chunks(coordinator, found, draft, options)
         try:
             if clock.seconds() > began + SOON_S / 2:
-                # It took long to ask for so many chunks. The version may have changed meanwhile.
+                # Pinning the chunks was slow, so reread the version in case it changed.
                 began, names = clock.seconds(), (bucket, key, found.version_id)
                 found, draft = await _read_change(coordinator, names, edit, write, options)
                 if draft.chunks != kept.draft.chunks:
@@ -91,10 +87,7 @@ async def _read_change(
     write: bytes,
     options: RequestOptions,
 ) -> tuple[ReadResult, Version]:
-    """Read a version, and return it with the write that changes its notes as `edit` says.
-
-    `names` has the bucket, the key and the id of the version, and `write` is the id of the write.
-    """
+    """Read the version (bucket, key, version ID), and return it with its edited revision."""
     bucket, key, version_id = names
     found = await coordinator.get(bucket, key, options=options, version_id=version_id)
     if found.version_id and not version_id:
@@ -111,8 +104,8 @@ async def _read_change(
 async def _keep_chunks(
     coordinator: Coordinator, found: ReadResult, draft: Version, options: RequestOptions
 ) -> ReceivedBody:
-    """Make the replicas keep the chunks that `draft` names until it is stored."""
-    if not draft.chunks or draft.coded:  # No fragment is purged while this request is at work.
+    """Pin the chunks that `draft` references on the replicas until it is stored."""
+    if not draft.chunks or draft.coded:  # Fragments are not purged during this request.
         return ReceivedBody(draft)
     quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
     targets = coordinator.contents.targets(found.bucket, _record_of(found), quorum)
@@ -121,7 +114,7 @@ async def _keep_chunks(
 
 
 def _new_states(version: Version, texts: Mapping[str, str], now: int) -> Documents:
-    """Return new states of a version's notes. Each gets a higher stamp than the one it replaces."""
+    """Return updated attributes, each with a higher timestamp than the value it replaces."""
     held = {note.name: note.stamp for note in version.notes}
     return join_documents(
         Document(name, max(now, held.get(name, 0) + 1, least_stamp(name, text)), text)
@@ -138,11 +131,10 @@ async def remove_version(
     attempt: Attempt | None = None,
     client_left: Callable[[], bool] = never_leaves,
 ) -> None:
-    """Delete a version for good. `found` names its bucket, its file and its id.
+    """Permanently delete `version`, as returned by the read `found`.
 
-    `version` is as a read has shown it. It stays if somebody has changed one of its locks since,
-    even if the nodes learn of the lock later than of the delete. A newer version in the same place
-    stays too.
+    The version survives if its locks changed after that read, even if replicas receive the delete
+    first. A newer write to the same record also survives.
     """
     draft, replicas = None, coordinator.replicas
     if found.bucket.properties.conflicts == "latest":
@@ -162,9 +154,9 @@ async def replace_version(
     attempt: Attempt | None = None,
     client_left: Callable[[], bool] = never_leaves,
 ) -> None:
-    """Write another state of the record that `found` has shown, or delete what it has shown.
+    """Overwrite the versions read in `found` with `draft`, or delete them if it is None.
 
-    The replicas have the content of `draft` already.
+    The replicas must already have the content of `draft`.
     """
     quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
     bucket_id, context = found.bucket.bucket_id, found.record.context
@@ -173,5 +165,4 @@ async def replace_version(
 
 
 def _record_of(found: ReadResult) -> bytes:
-    """Return the key of the record that a read has shown."""
     return record_key(found.key, found.version_id or NULL).encode()

@@ -1,11 +1,8 @@
-"""The number of files in a bucket with versioning, as people count them.
+"""Counts the visible files in a versioned bucket.
 
-`BucketSize.files` counts each version and each delete marker. Here a node counts how many of those
-are *hidden*: all but the current versions of files that exist. All versions of a file lie on the
-same nodes, so each change of a record can tell what it does to that number.
-
-A store may have versions from before this count. So a *pass* through the bucket's files finds the
-true number once, and again whenever the count may have missed something.
+`BucketSize.files` includes noncurrent versions and delete markers. This module counts those hidden
+records incrementally, which works because all versions of a file are on the same nodes. A full scan
+initializes the count, and is repeated whenever an update may have been missed.
 """
 
 from __future__ import annotations
@@ -23,26 +20,24 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
 
 PASSED_MAX = 200
-"""Records after which a step of the pass ends, at the end of a file."""
+"""Records per scan step. A step always finishes its current file."""
 
 DELETED_MAX = 1000
-"""Deleted versions of a file that a change looks past. Beyond that the pass begins anew."""
+"""Maximum tombstones skipped in an incremental update. Beyond this, the full scan restarts."""
 
 _ROW = b"versions:"
 
 
 class VersionCount(msgspec.Struct, array_like=True):
-    """The count of a bucket."""
-
     hidden: int = 0
-    """Until the pass has ended, this lacks what was there before."""
+    """Noncurrent versions and delete markers. Incomplete until the full scan finishes."""
 
     passed: bytes | None = b""
-    """The last file that the pass has reached, None after its end."""
+    """The last file scanned, or None once the scan is complete."""
 
     passed_records: int = 0
     passed_hidden: int = 0
-    """The live records of the files up to there, and the hidden ones among them."""
+    """Live and hidden record counts for the files scanned so far."""
 
 
 _decode = msgspec.msgpack.Decoder(VersionCount).decode
@@ -50,14 +45,13 @@ _decode = msgspec.msgpack.Decoder(VersionCount).decode
 
 @attrs.frozen
 class OwnedVersions:
-    """The owned records of the versions of one file."""
+    """Reads one file's version records from local storage."""
 
     view: View
     bucket_id: bytes
     name: bytes
 
     def read(self, version_id: str) -> Record:
-        """Return the record of a version."""
         row = row_keys.row(self.bucket_id, record_key(self.name.decode(), version_id).encode())
         data = self.view.get(RECORDS, row)
         return EMPTY if data is None else decode_owned(row, data)
@@ -72,13 +66,11 @@ class OwnedVersions:
 
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
-    """Return the count of a bucket, None if it has none."""
     held = read_sound_fact(view, _ROW + bucket_id)
     return _decode(held) if held else None
 
 
 def list_counted(view: View) -> list[bytes]:
-    """Return the ids of the buckets that have a count."""
     return [row.removeprefix(_ROW) for row, _ in view.scan("meta", _ROW, after_prefix(_ROW))]
 
 
@@ -90,7 +82,7 @@ def note_change(
     old: Record,
     new: Record,
 ) -> None:
-    """Count the change of an owned record of a file, after it is stored."""
+    """Update the hidden record count after a version record was stored."""
     is_new, count = count is None, count or VersionCount()
     others: list[tuple[str, Record]] = []
     for number, (other_id, record) in enumerate(file.walk()):
@@ -109,13 +101,13 @@ def note_change(
         count.passed_records += records
         count.passed_hidden += hidden
     if is_new:
-        advance(txn, file.bucket_id, count)  # A new bucket needs no further step.
+        advance(txn, file.bucket_id, count)  # One step covers a new bucket.
     elif records or hidden or count.passed == b"":
         _store(txn, file.bucket_id, count)
 
 
 def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
-    """Do a step of the pass, and store the count."""
+    """Run one step of the full scan, and store the count."""
     looked = 0
     while count.passed is not None and looked < PASSED_MAX:
         key, _ = next(row_keys.walk(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None))
@@ -138,7 +130,7 @@ def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
 
 
 def _exists(versions: list[tuple[str, Record]]) -> bool:
-    """Return True if the newest live one of some versions has content."""
+    """Return True if there is a newest live version and it is not a delete marker."""
     live = [(name, record.siblings()[0]) for name, record in versions if record.siblings()]
     null = next((version for name, version in live if name == NULL), None)
     name, current = min(((n, v) for n, v in live if n != NULL), default=("", null))

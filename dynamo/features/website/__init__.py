@@ -1,7 +1,7 @@
-"""Buckets that are web sites, with index pages, an error page and redirects.
+"""Static website hosting, with index documents, error documents and redirects.
 
-rules           the stored form of a site, and where it sends a visitor
-hosts           tells a visit from a request of an S3 client
-server          answers a visit
+rules           the stored configuration and redirect rules
+hosts           distinguishes website requests from S3 requests
+server          serves website requests
 s3_operations   `?website`
 """

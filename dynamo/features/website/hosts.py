@@ -40,7 +40,7 @@ class HostedSite(NamedTuple):
 
 @attrs.frozen
 class SiteHosts:
-    """The sites of all buckets that a node knows. `names` are its host names, in lower case."""
+    """Maps Host headers to website buckets. `names` are the node's lowercase host names."""
 
     buckets: BucketTable
     names: frozenset[str]
@@ -55,7 +55,7 @@ class SiteHosts:
         return None if site is None else HostedSite(name, site, is_custom)
 
     def is_visit(self, head: RequestHead) -> bool:
-        """Return True if a request visits a custom domain, which is no host name of the node."""
+        """Return True if a request is for a website's custom domain."""
         found = self.find(head)
         return found is not None and found.is_custom_domain
 

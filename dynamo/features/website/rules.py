@@ -1,4 +1,4 @@
-"""The configuration of a web site, and the addresses to which it sends visitors."""
+"""Website configuration and redirect rules."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from dynamo.errors import BadRequest
 from dynamo.kernel.model.names import check_key
 
 WEBSITE = "website"
-"""Name of the bucket's document with the site."""
+"""Name of the bucket configuration entry for website hosting."""
 
 RULES_MAX = 50
-"""Redirect rules of a site. AWS has the same limit."""
+"""Maximum redirect rules per site, as on AWS."""
 
 MOVED, FOUND = 301, 302
 REDIRECT_STATUSES = (MOVED, FOUND, 303, 307, 308)
 
 _OF_ADDRESSES = "/:?#[]@!$&'()*+,;=%"
-"""Characters with a meaning in an address. The owner of a site may use them, and a visitor not."""
+"""Reserved URL characters: preserved in configured redirects, but escaped in requested keys."""
 
 
 class Redirect(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -55,7 +55,7 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class VisitedUrl(msgspec.Struct, frozen=True):
-    """The URL that a visitor has asked for. The key is decoded, and the query is not."""
+    """The requested URL. `key` is percent-decoded, but `query` is not."""
 
     scheme: str
     host: str
@@ -64,7 +64,7 @@ class VisitedUrl(msgspec.Struct, frozen=True):
 
 
 def check_pages(index: str, error: str) -> None:
-    """Raise `BadRequest` if a site cannot have pages with these names."""
+    """Raise `BadRequest` if the index or error document name is invalid."""
     if not index or "/" in index:
         raise BadRequest(
             "bad_settings", "The index page must be a name without a slash, such as index.html."
@@ -74,13 +74,12 @@ def check_pages(index: str, error: str) -> None:
 
 
 def encode_site(site: Website) -> str:
-    """Return the text in which a site is stored."""
     return msgspec.json.encode(site).decode()
 
 
 @lru_cache(maxsize=1000)
 def decode_site(text: str) -> Website | None:
-    """Return the site of a bucket, or None if the text is empty or cannot be read."""
+    """Decode a stored website configuration. Return None if it is empty or invalid."""
     try:
         return msgspec.json.decode(text, type=Website) if text else None
     except msgspec.MsgspecError:
@@ -88,14 +87,14 @@ def decode_site(text: str) -> Website | None:
 
 
 def page_of(site: Website, key: str) -> str:
-    """Return the key of the file that a visitor of `key` gets."""
+    """Return the key to serve, appending the index document to a folder path."""
     return key + site.index if not key or key.endswith("/") else key
 
 
 def find_redirect(site: Website, asked: VisitedUrl, error: int | None) -> tuple[int, str] | None:
-    """Return the status and the location of the first rule that fits, or None.
+    """Return the status and location of the first matching redirect rule, or None.
 
-    `error` is the status with which the file was refused, and None before it was looked for.
+    `error` is the HTTP status of the failed lookup, or None before the lookup.
     """
     for rule in (RedirectRule(site.moved),) if site.moved else site.rules:
         if rule.error == error and asked.key.startswith(rule.prefix or ""):
@@ -104,9 +103,9 @@ def find_redirect(site: Website, asked: VisitedUrl, error: int | None) -> tuple[
 
 
 def location_of(rule: RedirectRule, asked: VisitedUrl) -> str:
-    """Return the address to which a rule sends a visitor, with the query of the request.
+    """Build a redirect's Location with the request's query.
 
-    On the same host it has only a path, so that it is right behind a proxy too.
+    Same-host redirects are relative, so that they work behind a proxy.
     """
     to = rule.redirect
     if to.key is not None:
@@ -117,18 +116,18 @@ def location_of(rule: RedirectRule, asked: VisitedUrl) -> str:
         path = quote(asked.key)
     if asked.query and not {"?", "#"} & set(path):
         path += "?" + quote_address(asked.query)
-    path = "/" + path.lstrip("/")  # With two slashes, a visitor could name any host.
+    path = "/" + path.lstrip("/")  # A leading // would be an open redirect.
     if not (to.host or to.protocol):
         return path
     return f"{to.protocol or asked.scheme}://{quote_address(to.host or asked.host)}{path}"
 
 
 def folder_location(asked: VisitedUrl) -> str:
-    """Return the address of the folder that a visitor has named without its last slash."""
+    """Return the Location that adds a trailing slash to the requested path."""
     folder = msgspec.structs.replace(asked, key=asked.key + "/")
     return location_of(RedirectRule(Redirect()), folder)
 
 
 def quote_address(text: str) -> str:
-    """Return an address, or a part of one, so that it can stand in a header."""
+    """Percent-encode a URL for a header, preserving reserved characters."""
     return quote(text, safe=_OF_ADDRESSES)

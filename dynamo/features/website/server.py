@@ -1,4 +1,4 @@
-"""Answers the visit of a web site. A visitor has the rights of a client without a key."""
+"""Serves website requests, with the permissions of an anonymous client."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Page = tuple[ReadResult, Version]
 
 @attrs.frozen
 class Sites:
-    """The web sites of a node. These are the `SiteHooks` of S3."""
+    """Implements the S3 port's `SiteHooks`."""
 
     store: S3Store
     gate: AccessGate | None
@@ -57,7 +57,7 @@ class Sites:
         return found is not None and (found.is_custom_domain or not self._is_logged_in(request))
 
     def _is_logged_in(self, request: Request) -> bool:
-        """Return True if a password or token is valid here. Any other was meant for a proxy."""
+        """Return True if the request has valid credentials. Invalid ones may be for a proxy."""
         if self.gate is None or b"authorization" not in request.head.fields:
             return False
         try:
@@ -112,15 +112,12 @@ class Sites:
             instead = await self._find(call, site.error.lstrip("/"))
         if isinstance(instead, int):
             return _plain_page(page, [])
-        for name in (b"range", *OF_READS):  # They are about the file that was asked for.
+        for name in (b"range", *OF_READS):  # These do not apply to the error document.
             call.fields.pop(name, None)
         return await self._send(call, instead, page)
 
     async def _find(self, call: S3Call, key: str) -> Page | int:
-        """Return a file that the visitor may read, or else the status 403 or 404.
-
-        Only a visitor who could read a file learns that it is missing.
-        """
+        """Return a readable file, or else status 403 or 404. A 404 requires read permission."""
         try:
             found, version = await self.store.find(call.bucket, check_key(key), brief=True)
         except (NoSuchFile, S3Error, BadRequest):
@@ -149,7 +146,7 @@ def _redirect(status: int, location: str) -> Answer:
 
 
 def _plain_page(status: int, headers: list[tuple[bytes, bytes]]) -> Answer:
-    """Return the page for an error. It has no text of the visitor, and none about the cluster."""
+    """Return the default error page, which contains no user input or cluster details."""
     title = f"{status} {HTTPStatus(status).phrase}"
     page = (
         '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width">'

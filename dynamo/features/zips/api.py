@@ -1,4 +1,4 @@
-"""The routes for zip files. They need the right to list the prefix, and to read each file."""
+"""Routes for zip downloads. They require permission to list the prefix and read each file."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from dynamo.rest.parameters import read_pairs, read_query
 from dynamo.rest.write_headers import read_small
 
 ZIPS_MAX = 32
-"""Zip files that one process sends at the same time. Each takes a few megabytes of memory."""
+"""Maximum concurrent zip downloads per process. Each uses a few megabytes of memory."""
 
 NAMES_MAX = 1000
 FORM_BYTES_MAX = 1024 * 1024
@@ -54,8 +54,6 @@ class _ZipLink(msgspec.Struct):
 
 @attrs.define(eq=False)
 class ZipsApi:
-    """The routes `/v1/buckets/{bucket}/zip`. `wall_clock()` returns seconds since the epoch."""
-
     coordinator: Coordinator
     wall_clock: Callable[[], float]
     _running: int = 0
@@ -118,7 +116,7 @@ class ZipsApi:
         try:
             await zipper.send(names)
         except DynamoError as error:
-            if request.startedWriting:  # The client cannot be told why.
+            if request.startedWriting:  # Too late to send an error response.
                 log.warn(
                     "A zip download was aborted at {file!r}. {reason}",
                     file=f"{bucket}/{zipper.key}",
@@ -134,7 +132,7 @@ def _read_prefix(request: Request) -> str:
 
 
 def _read_names(form: bytes, prefix: str) -> list[str] | None:
-    """Return the names in a form, None for all. In JSON, a browser leaves their line ends alone."""
+    """Parse the selected names, or return None for all. JSON stops browsers altering newlines."""
     fields = list(read_pairs(form, "bad_form"))
     if fields in ([], [(b"names", b"")]):
         return None

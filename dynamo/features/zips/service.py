@@ -1,7 +1,7 @@
-"""Finds the files of a zip file, and sends them one after the other.
+"""Lists files and streams them into a zip archive.
 
-A file that this client can never get is left out, and named in the notes. Any other error ends the
-work before the directory is sent, and without that no program takes the rest for a zip file.
+Files that the client cannot read are skipped and listed in NOTES.txt. Any other error aborts before
+the central directory is sent, so that the partial archive is recognizably invalid.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from dynamo.rest.object_response import LOOKS_MAX
 from dynamo.runtime.outcomes import all_results
 
 NOTES = "NOTES.txt"
-"""The file beside the folder that says what is missing, and what has another name."""
+"""The archive entry that lists skipped and renamed files."""
 
 PAGE = 1000
 AT_ONCE = 16
-"""Records that are read at the same time. Each may have a small file in it."""
+"""Concurrent record reads. Each record may hold a small file inline."""
 
 _BRIEF = RequestOptions(brief=True)
 
 
 def folder_name(bucket: str, prefix: str) -> str:
-    """Return the name of the folder that has all files of a zip file, on a disk."""
+    """Return the name of the archive's top-level directory."""
     name = [bucket, *prefix.split("/")][-2]
     return safe_name(name, "folder" if name.casefold() == NOTES.casefold() else "")
 
@@ -58,10 +58,7 @@ class Zipper:
         """The key of the file that is being sent."""
 
     async def send(self, names: Sequence[str] | None) -> None:
-        """Send the files and folders with these names behind the prefix, or all for None.
-
-        Raise `NoSuchFile` if there is nothing to send.
-        """
+        """Stream the `names` under the prefix, or all if None. Raise `NoSuchFile` if none exist."""
         try:
             if names is None:
                 await self._add_folder(self._prefix)
@@ -104,12 +101,12 @@ class Zipper:
                 options=RequestOptions(),
             )
             keys, after = [listed.key for listed in page.objects], page.next
-            del page  # With its metadata it may be large, and the client may read for hours.
+            del page  # Free the metadata, since the download may take hours.
             await self._add_files(keys)
 
     async def _add_files(self, keys: Sequence[str]) -> None:
         for at in range(0, len(keys), AT_ONCE):
-            # A single node answers its reads at once, and other clients must have their turn.
+            # Local reads can complete synchronously, so yield to the reactor.
             await deferLater(self._coordinator.clock, 0)
             for found in await all_results(map(self._read, keys[at : at + AT_ONCE])):
                 await self._add_file(found)
@@ -118,7 +115,7 @@ class Zipper:
         return await self._coordinator.get(self._bucket, key, options=_BRIEF)
 
     async def _add_file(self, found: ReadResult) -> None:
-        """Add a file. If it was replaced since it was `found`, add the new one."""
+        """Add a file to the archive, rereading it if it was overwritten since the lookup."""
         self.key, before = found.key, self._response.size
         for _ in range(LOOKS_MAX - 1):
             try:
@@ -131,7 +128,7 @@ class Zipper:
 
     async def _add_versions(self, found: ReadResult) -> None:
         self._access.confirm()
-        self._coordinator.buckets.require_kept(found.bucket)  # Or its policy would be gone.
+        self._coordinator.buckets.require_kept(found.bucket)  # A deleted bucket has no policy.
         key, versions = found.key, found.record.siblings()
         name = key[self._prefix.rfind("/") + 1 :]
         if not versions:
@@ -153,7 +150,7 @@ class Zipper:
     async def _add_content(self, found: ReadResult, version: Version, path: str) -> None:
         modified_s, response = wall_ms_of(version.stamp) // 1000, self._response
         entry = ZipEntry(f"{self._folder}/{path}", version.size, modified_s, response.size)
-        header = entry.header()  # It waits for the first piece, because the file may be gone.
+        header = entry.header()  # Sent with the first piece, in case the read fails.
         if version.size:
             pieces = self._coordinator.stream(found, version, 0, version.size)
             assert isinstance(pieces, AsyncGenerator)

@@ -1,4 +1,4 @@
-"""Bytes that belong at the end of a zip file, and grow with the number of its files."""
+"""A disk-backed buffer for a zip archive's central directory and NOTES.txt."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from dynamo.errors import Overloaded, TooLarge
 from dynamo.http.spool import SLOT_BYTES, Slot, Spool
 
 BLOCKS_MAX = 512
-"""Blocks of `SLOT_BYTES` in all. The directory of four million files fits into them."""
+"""Maximum blocks of `SLOT_BYTES`, enough for a central directory of four million files."""
 
 IN_MEMORY_MAX = 8
-"""Blocks that stay in memory if the spool has no room."""
+"""Maximum blocks held in memory when the spool is full."""
 
 
 @attrs.define(eq=False)
 class SpooledBytes:
-    """Bytes that wait in the node's spool, except for the last ones. Call `free` in the end."""
+    """An append-only buffer that spills to the node's spool. Call `free` when done."""
 
     spool: Spool | None
     size: int = 0
@@ -26,7 +26,7 @@ class SpooledBytes:
     _rest: bytearray = attrs.field(factory=bytearray)
 
     async def add(self, data: bytes) -> None:
-        """Add a few bytes. Raise `TooLarge` or `Overloaded` if there is no room for them."""
+        """Append a small amount of data. Raise `TooLarge` or `Overloaded` at the limits."""
         if len(self._rest) + len(data) > SLOT_BYTES:
             if len(self._blocks) >= BLOCKS_MAX:
                 raise TooLarge("list of the files in this zip file", BLOCKS_MAX * SLOT_BYTES)
@@ -39,7 +39,7 @@ class SpooledBytes:
         self.size += len(data)
 
     async def pass_to(self, write: Callable[[bytes], Awaitable[None]]) -> None:
-        """Write all bytes in their order."""
+        """Pass the buffered data to `write`, in order."""
         for block in self._blocks:
             if isinstance(block, bytes):
                 await write(block)
@@ -48,7 +48,6 @@ class SpooledBytes:
         await write(bytes(self._rest))
 
     def free(self) -> None:
-        """Give the room in the spool back."""
         while self._blocks:
             if isinstance(block := self._blocks.pop(), Slot) and self.spool is not None:
                 self.spool.free(block)

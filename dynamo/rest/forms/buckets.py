@@ -1,4 +1,4 @@
-"""The forms that create and delete a bucket."""
+"""The form routes `/create/bucket/` and `/delete/bucket/`."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ class _BucketForm(msgspec.Struct):
 
 @attrs.define(eq=False)
 class BucketForms:
-    """The routes `/create/bucket/` and `/delete/bucket/`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()

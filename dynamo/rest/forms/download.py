@@ -1,4 +1,4 @@
-"""The content of a file, at the URL that `/read/file/` names."""
+"""The download route `/file/{bucket}/{key}`, whose URL `/read/file/` returns."""
 
 from __future__ import annotations
 
@@ -49,8 +49,6 @@ _PACKED = {
 
 @attrs.define(eq=False)
 class FileDownload:
-    """The route `/file/{bucket}/{key}`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -108,10 +106,9 @@ class FileDownload:
 
 
 def _guess_type(name: str, encoding: str) -> str:
-    """Guess a file's media type from its name. `encoding` is its stored Content-Encoding.
+    """Guess a media type from a file name and its stored Content-Encoding.
 
-    `a.tar.gz` is a tar file only for a client that is told to decompress it. Without that
-    Content-Encoding it is a gzip file.
+    `a.tar.gz` is a tar file with `Content-Encoding: gzip`, and a gzip file without it.
     """
     kind, packed = guess_media_type(name)
     if packed is not None and packed != encoding:

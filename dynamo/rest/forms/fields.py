@@ -1,4 +1,4 @@
-"""The fields of a form, and the answer to it, as all forms have them."""
+"""Field parsing and responses shared by the form routes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from dynamo.rest.forms.multipart import read_fields, refuse_options
 from dynamo.rest.write_headers import refuse_unheeded
 
 Fields = Mapping[str, bytes]
-"""The plain fields of a form, by name."""
 
 MULTIPART = "multipart/form-data"
 
@@ -30,7 +29,7 @@ class Success(msgspec.Struct):
 
 
 def either_form(fields: type) -> dict[str, type]:
-    """Return the body of a form without a file, for the description of a route."""
+    """Describe a URL-encoded or multipart form body for OpenAPI."""
     return {"application/x-www-form-urlencoded": fields, MULTIPART: fields}
 
 
@@ -42,13 +41,12 @@ async def read_form(request: Request) -> dict[str, bytes]:
 
 
 def refuse_query(request: Request) -> None:
-    """Refuse query parameters that only have an effect under `/v1`."""
+    """Reject query parameters that only `/v1` supports."""
     if request.head.query:
         refuse_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
 
 
 def bucket_and_key(fields: Fields) -> tuple[str, str]:
-    """Return the bucket and the key that the fields name."""
     key = fields.get("name")
     if not key:
         raise missing("name")
@@ -56,7 +54,6 @@ def bucket_and_key(fields: Fields) -> tuple[str, str]:
 
 
 def bucket_in(fields: Fields, field: str) -> str:
-    """Return the name of a bucket that a field has."""
     name = fields.get(field)
     if not name:
         raise missing(field)
@@ -64,11 +61,10 @@ def bucket_in(fields: Fields, field: str) -> str:
 
 
 def missing(field: str) -> BadRequest:
-    """Return the error for a form without this field."""
     kind = "as a file with a file name" if field == "file" else "and not empty"
     return BadRequest("missing_field", f"The form field {field!r} must be sent, {kind}.")
 
 
 def answer(content: object) -> Answer:
-    """Return JSON on a line of its own, because people read these answers in a terminal."""
+    """Return a JSON response with a trailing newline, for readability in a terminal."""
     return Answer(200, [(b"Content-Type", JSON)], msgspec.json.encode(content) + b"\n")

@@ -1,4 +1,4 @@
-"""The forms that create, update, delete and read a file."""
+"""The form routes that create, update, delete and read a file."""
 
 from __future__ import annotations
 
@@ -87,8 +87,6 @@ class _FoundFile(Success):
 
 @attrs.define(eq=False)
 class FileForms:
-    """The routes `/create/file/`, `/update/file/`, `/delete/file/` and `/read/file/`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -208,7 +206,7 @@ class FileForms:
 
 
 def _vector_clocks(clocks: Mapping[str, Context]) -> dict[str, dict[str, int]]:
-    """Return the clock of each replica, with short names for the actors."""
+    """Return each replica's vector clock, with abbreviated actor names."""
     names = short_names({actor for clock in clocks.values() for actor in clock})
     return {
         replica: {names[actor]: count for actor, count in clock.items()}

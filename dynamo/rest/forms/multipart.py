@@ -1,9 +1,7 @@
-"""HTML forms, read as a stream: plain fields in memory, files in pieces.
+"""Streaming parser for HTML forms (RFC 7578).
 
-`Form` yields the parts of a `multipart/form-data` body (RFC 7578) in their order. A file is a
-`ByteSource` that the caller must read before it asks for the next part. The body is only read as
-fast as the caller reads the parts, so a file of any size passes through little memory.
-The number of parts and the size of a plain field are limited.
+`Form` yields parts in order, and the caller must read each before requesting the next. Backpressure
+keeps memory use constant for files of any size. The part count and text field size are limited.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryLease
 
 OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
-"""Query parameters of `/v1`. A form with a field of such a name is refused, not misunderstood."""
+"""Query parameters of `/v1`, which forms reject instead of silently ignoring."""
 PARTS_MAX = 32
 FIELD_BYTES_MAX = 20 * 1024
 URLENCODED_BYTES_MAX = 256 * 1024
@@ -57,12 +55,11 @@ class FormPart:
     _form: Form
 
     length: int | None = None
-    """Always None: the length is unknown until the boundary behind the part arrives."""
+    """Always None, because a part's length is unknown until its closing boundary."""
     _held: deque[bytes] = attrs.field(factory=deque, init=False)
     _ended: bool = attrs.field(default=False, init=False)
 
     async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes of the part, or fewer at its end."""
         room = await self._form.make_room(size)
         try:
             return await self._read(size)
@@ -84,7 +81,6 @@ class FormPart:
         return b"".join(taken)
 
     async def skip(self) -> None:
-        """Read the rest of the part and discard it."""
         self._held.clear()
         while await self._more():
             self._held.clear()
@@ -113,10 +109,9 @@ class Form:
         heeded: frozenset[bytes] = FILE,
         signed_in: Mapping[bytes, bytes] = {},
     ) -> None:
-        """`heeded` has the headers of a part that have an effect. Others like them are refused.
+        """`heeded` lists the supported part headers (see `refuse_unheeded`).
 
-        `signed_in` are headers in which the client may have signed the SHA-256 of the body. If the
-        body has another one, reading the last part fails.
+        If the request headers `signed_in` have a signed SHA-256, a mismatch fails the final read.
         """
         self._body, self._checked = body, check_signed(body, signed_in)
         self._events: deque[MultipartSegment | bytes | None] = deque()
@@ -128,10 +123,7 @@ class Form:
             raise _bad() from None
 
     async def make_room(self, size: int) -> MemoryLease | None:
-        """Wait until the memory budget has room for `size` bytes of a part.
-
-        Return None if no room is needed, because the read is small or the body is in memory.
-        """
+        """Reserve `size` bytes of the memory budget. Small or buffered reads need no lease."""
         if isinstance(self._body, StreamingBody) and size > SMALL_READ:
             return await self._body.make_room(size)
         return None
@@ -210,7 +202,7 @@ async def read_fields(request: Request) -> dict[str, bytes]:
 
 
 def add_field(fields: dict[str, bytes], name: str, value: bytes) -> None:
-    """Add a field to `fields`. Refuse a field that is sent twice or is a parameter of `/v1`."""
+    """Add a form field, rejecting duplicates and `/v1` parameters."""
     refuse_options((name,))
     if name in fields:
         raise BadRequest("bad_form", f"The form has the field {name!r} twice.")
@@ -218,10 +210,9 @@ def add_field(fields: dict[str, bytes], name: str, value: bytes) -> None:
 
 
 def refuse_options(names: Iterable[str]) -> None:
-    """Refuse parameters that only have an effect under `/v1`, such as `w`.
+    """Reject `/v1` parameters such as `w`, so that no client relies on an ignored quorum.
 
-    If they were ignored, a client would believe in a quorum that does not hold. Other unknown names
-    are harmless, for example that of the form's button.
+    Other unknown names, such as a submit button's, are harmless.
     """
     for name in names:
         if name in OPTIONS:

@@ -1,4 +1,4 @@
-"""The form that says which nodes are up."""
+"""The form route `/status/`, which reports the nodes that are up."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ _MEMBERS = {JSON.decode(): dict[str, Literal["Live", "Down"]]}
 
 @attrs.define(eq=False)
 class StatusForm:
-    """The route `/status/`."""
-
     view: ClusterView
 
     app = ApiRoutes()

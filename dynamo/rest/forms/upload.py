@@ -1,11 +1,8 @@
-"""A form with a file, whose fields may come in any order.
+"""Reads a file upload form whose fields may arrive in any order.
 
-The file is streamed to the coordinator if the fields that the write needs came before it. The
-coordinator sees the end of the file only after the rest of the form has been read. If the form
-breaks off behind the file, nothing is stored.
-
-If a needed field may still follow, the coordinator stages the file first. It is written once the
-form is complete.
+If the required fields come first, the file is streamed to the coordinator. End of file is signalled
+only after the whole form is parsed, so a truncated form stores nothing. Otherwise the file is
+staged, and written once the form is complete.
 """
 
 from __future__ import annotations
@@ -76,10 +73,7 @@ async def read_upload_form(
 
 
 async def _require_sender(request: Request, fields: Fields) -> None:
-    """Raise `AccessDenied` if a client may not send its file before the rest of the form.
-
-    Otherwise anybody could fill the disk of this node with files that are refused in the end.
-    """
+    """Authorize staging a file, so that unauthorized uploads cannot fill the disk."""
     if "name" in fields and "bucket" in fields:
         await rights_of(request).look_and_require("write", *bucket_and_key(fields))
     elif not rights_of(request).can_store():
@@ -92,10 +86,7 @@ async def _require_sender(request: Request, fields: Fields) -> None:
 
 @attrs.define(eq=False)
 class _UntilFormEnds:
-    """A file inside a form, as a `ByteSource` that ends only when the whole form has been read.
-
-    If the rest of the form is broken, the reader gets the error instead of the last bytes.
-    """
+    """A file's `ByteSource` whose final read parses the rest of the form, and fails if invalid."""
 
     part: FormPart
     form: Form
@@ -103,7 +94,6 @@ class _UntilFormEnds:
     length: None = None
 
     async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes of the file, or fewer at its end."""
         data = await self.part.read(size)
         if len(data) < size:
             async for part in self.form.parts():
@@ -114,7 +104,7 @@ class _UntilFormEnds:
 
 
 async def _add_plain_field(fields: dict[str, bytes], part: FormPart) -> None:
-    """Add a plain field to `fields`. Skip a file that has another name than "file"."""
+    """Add a text field to `fields`, or skip an unexpected file part."""
     if part.filename is None:
         add_field(fields, part.name, await read_field(part))
     else:

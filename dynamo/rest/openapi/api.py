@@ -1,4 +1,4 @@
-"""The route of the OpenAPI document."""
+"""Serves `/openapi.json`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class OpenApi:
     apps: Sequence[Klein]
 
     in_thread: Run
-    """Builds the document outside the reactor's thread, when the first client asks for it."""
+    """Builds the document in a worker thread, on the first request."""
 
     security: Security | None = None
     more_errors: MoreErrors = attrs.field(factory=dict)
@@ -59,7 +59,6 @@ class OpenApi:
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 
     def _build(self) -> tuple[str, bytes]:
-        """Return the ETag and the bytes of the document."""
         document = build_document([*self.apps, OpenApi.app], self.security, self.more_errors)
         body = msgspec.json.encode(document)
         return f'"{blake3(body).hexdigest(16)}"', body

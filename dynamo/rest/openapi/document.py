@@ -53,7 +53,7 @@ TAGS: dict[Tag, str] = {
 FILE_WRITES = ("create_file", "update_file", "put_object")
 BUCKET_DELETES = ("remove_bucket", "delete_bucket")
 MoreErrors = Mapping[type[DynamoError], Sequence[str]]
-"""Errors that features raise in the routes of others, each with the names of the handlers."""
+"""Errors that features add to core routes, mapped to the names of the affected handlers."""
 
 _OF_ALL = {
     400: "The request is not valid. `detail` says why.",
@@ -85,19 +85,18 @@ _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 
 
 class Security(Protocol):
-    """The credentials that a gate takes. `dynamo.features.access.openapi` implements it."""
+    """Describes authentication for OpenAPI. Implemented in `dynamo.features.access.openapi`."""
 
     def schemes(self) -> dict[str, dict[str, Any]]:
         """Return the security schemes of OpenAPI, by name."""
 
     def requirements(self, needs: str) -> list[dict[str, list[str]]]:
-        """Return the credentials of which a route needs one. An empty entry stands for none."""
+        """Return a route's alternative security requirements. An empty one means anonymous."""
 
 
 def build_document(
     apps: Iterable[Klein], security: Security | None, more_errors: MoreErrors
 ) -> dict[str, Any]:
-    """Return the OpenAPI document with all routes of these apps."""
     builder, paths = _Builder(security), dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
@@ -124,13 +123,13 @@ def build_document(
 
 
 def _in_order(app: Klein) -> list[Rule]:
-    """Return the rules of an app in the order of its source. Werkzeug has its own."""
+    """Return an app's URL rules in definition order, which Werkzeug does not preserve."""
     endpoints = list(app.endpoints)
     return sorted(app.url_map.iter_rules(), key=lambda rule: endpoints.index(rule.endpoint))
 
 
 class _Builder:
-    """The operations of one document, and the components that they share."""
+    """Builds OpenAPI operations, and collects their shared components."""
 
     def __init__(self, security: Security | None) -> None:
         self._security = security
@@ -140,7 +139,7 @@ class _Builder:
     def operations(
         self, rule: Rule, handler: Callable[..., Any], more_errors: Sequence[type[DynamoError]]
     ) -> Iterator[tuple[str, Any]]:
-        """Yield each method of a rule with its operation. Only the first has the plain name."""
+        """Yield (method, operation) for a URL rule. IDs after the first get a method suffix."""
         route = description_of(handler)
         route = attrs.evolve(route, errors=(*route.errors, *more_errors))
         summary, _, more = for_clients(handler.__doc__).partition("\n\n")
@@ -179,7 +178,7 @@ class _Builder:
         if isinstance(body, Mapping):
             # A file may be empty.
             return {"required": UNTYPED not in body, "content": self._content(body)}
-        # An empty body has all defaults.
+        # The body is optional if every field has a default.
         is_required = any(field.required for field in structs.fields(body))
         content = {JSON.decode(): {"schema": self.schemas.of_request(body)}}
         return {"required": is_required, "content": content}
@@ -232,7 +231,7 @@ class _Builder:
 def _explain(
     errors: Iterable[type[DynamoError] | DynamoError], common: Mapping[int, str]
 ) -> dict[int, str]:
-    """Return a text with the codes of these errors for each of their statuses."""
+    """Return a description for each HTTP status, listing its error codes."""
     codes: dict[int, list[str]] = {}
     for error in errors:
         text = _name_and_meaning(error) if isinstance(error, type) else f"`{error.code}`: {error}"
@@ -243,7 +242,7 @@ def _explain(
 
 
 def _name_and_meaning(error: type[DynamoError]) -> str:
-    """Return the code, and the docstring's first sentence. Further ones are about attributes."""
+    """Return an error's code and the first sentence of its docstring."""
     meaning = re.split(r"\.(?:\s|$)", for_clients(error.__doc__))[0]
     return f"`{error.code}`: {meaning}." if meaning else f"`{error.code}`"
 

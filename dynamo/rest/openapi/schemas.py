@@ -70,14 +70,14 @@ class Schemas:
 
 
 def for_clients(docstring: str | None) -> str:
-    """Return a docstring with one line for each paragraph, and the words of JSON for Python's."""
+    """Unwrap a docstring's paragraphs, and convert None, True and False to JSON literals."""
     paragraphs = inspect.cleandoc(docstring or "").split("\n\n")
     text = "\n\n".join(re.sub(r"\s*\n(?!- )\s*", " ", each) for each in paragraphs)
     return re.sub(r"(?<![\w-])(None|True|False)\b", lambda word: _JSON_WORDS[word[0]], text)
 
 
 def _classes_in(kinds: list[Any]) -> list[type]:
-    """Return the classes with fields that these types consist of."""
+    """Return all structs and dataclasses reachable from these types."""
     found: dict[type, None] = {}
     waiting = list(types.multi_type_info(kinds))
     while waiting:
@@ -94,7 +94,7 @@ def _classes_in(kinds: list[Any]) -> list[type]:
 
 
 def _public_names(classes: list[type]) -> list[str]:
-    """Return the names of classes for clients: `_NewKey` is NewKey, and `KeyJson` is Key."""
+    """Return schema names for classes: `_NewKey` becomes NewKey, and `KeyJson` becomes Key."""
     names: list[str] = []
     for cls in classes:
         name = cls.__name__.lstrip("_").removesuffix("Json")
@@ -121,7 +121,7 @@ def _fields_of(cls: type) -> tuple[types.Field, ...]:
 
 
 def _text_in_place_of(kind: types.Type) -> dict[str, str] | None:
-    """Return the schema of a text that `read_json` takes for this type, if it takes one."""
+    """Return the schema of the string form that `read_json` accepts for a type, if any."""
     match kind:
         case types.Metadata(extra={"unit": _}):
             return _AS_TEXT["unit"]
@@ -135,7 +135,7 @@ def _text_in_place_of(kind: types.Type) -> dict[str, str] | None:
 
 
 def _allow_text(field: Schema, kind: types.Type) -> None:
-    """Let a field that takes a number or a boolean take it as a text too."""
+    """Extend a numeric or boolean field's schema to accept strings."""
     if (text := _text_in_place_of(kind)) is None:
         return
     if "anyOf" not in field:
@@ -145,10 +145,7 @@ def _allow_text(field: Schema, kind: types.Type) -> None:
 
 
 def _tidy(part: Any, names: dict[str, str]) -> Any:
-    """Return a schema that refers to the public names, and in which each enum has its type.
-
-    Generators of clients need that type.
-    """
+    """Rewrite `$ref`s to public names, and add the enum types that client generators need."""
     if isinstance(part, list):
         return [_tidy(each, names) for each in part]
     if not isinstance(part, dict):
@@ -173,7 +170,7 @@ class _Docstrings:
         return {name: text for base in own for name, text in self._read(base)}
 
     def _read(self, cls: type) -> Iterator[tuple[str, str]]:
-        # To parse only the class takes a tenth of the time that its module would.
+        # Parsing only the class is ten times faster than parsing its module.
         pattern = rf"^class {cls.__name__}\b.*?\n(?=[^\s)]|\Z)"
         found = re.search(pattern, self._source(cls.__module__), re.MULTILINE | re.DOTALL)
         for definition in ast.parse(found[0]).body if found else ():

@@ -111,8 +111,6 @@ class _Buckets(msgspec.Struct):
 
 @attrs.define(eq=False)
 class BucketsApi:
-    """The routes `/v1/buckets` and `/v1/buckets/{bucket}`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -149,7 +147,7 @@ class BucketsApi:
             rights_of(request).require("PutBucketPolicy", name)
 
         def has_left() -> bool:
-            # Another client may have made the bucket since the first check.
+            # Another client may have created the bucket since the first check.
             rights_of(request).require_making(name)
             return request.has_client_left()
 

@@ -48,8 +48,6 @@ class _DeletedBuckets(msgspec.Struct):
 
 @attrs.define(eq=False)
 class DeletedBucketsApi:
-    """The routes that list, restore and purge deleted buckets."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()

@@ -87,8 +87,6 @@ class _Siblings(msgspec.Struct):
 
 @attrs.define(eq=False)
 class FilesApi:
-    """The routes `/v1/buckets/{bucket}/objects/{key}`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -225,7 +223,7 @@ class FilesApi:
     async def _answer_old(
         self, request: Request, name: str, path: str, given: Mapping[str, str]
     ) -> Answer | None:
-        """Answer with a version that versioning has kept."""
+        """Serve a specific object version from a versioned bucket."""
         wanted, options = given["version"], msgspec.structs.replace(read_options(given), brief=True)
         found = await self.coordinator.get(name, path, options=options, version_id=wanted)
         version = next(iter(found.record.siblings()), None)

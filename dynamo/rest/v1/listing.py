@@ -1,4 +1,4 @@
-"""The list of a bucket's files under `/v1`, in pages."""
+"""Paginated file listings: `GET /v1/buckets/{bucket}/objects`."""
 
 from __future__ import annotations
 
@@ -63,8 +63,6 @@ class _FilePage(msgspec.Struct):
 
 @attrs.define(eq=False)
 class ListingApi:
-    """The route `/v1/buckets/{bucket}/objects`."""
-
     coordinator: Coordinator
 
     app = ApiRoutes()

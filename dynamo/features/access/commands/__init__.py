@@ -1,1 +1,1 @@
-"""The verbs `dynamo key` and `dynamo link`."""
+"""The subcommands `dynamo key`, `dynamo token` and `dynamo link`."""

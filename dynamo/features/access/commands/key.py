@@ -42,7 +42,7 @@ RIGHTS = {
 
 
 def with_rights(verb: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a verb an option for each right."""
+    """Add the --read, --write and --owner options to a command."""
     for right, text in reversed(RIGHTS.items()):
         verb = click.option(
             f"--{right}",
@@ -78,7 +78,7 @@ command.add_command(check)
 
 
 def _read_end(text: str, now: float) -> str:
-    """Return the end of a key as in RFC 3339."""
+    """Parse --expires into an RFC 3339 timestamp."""
     try:
         seconds = read_deadline(text, now, is_local=True) / 1000
         if seconds <= now:
@@ -114,7 +114,7 @@ def make(
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     more = {"email": email or None, "expires": end, "id": key_id, "secret": secret}
     body |= {field: value for field, value in more.items() if value is not None}
-    # A second try could make a second key.
+    # A retry could create a second key.
     made = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
     word = shlex.quote(made["id"])
     try:
@@ -131,7 +131,7 @@ def make(
     else:
         _show(made, is_chosen=secret is not None)
     if not session.login.has_credentials:
-        # The node would have refused to make a key for somebody without the admin token.
+        # The request succeeded without an admin token, so the node's access is open.
         click.echo(
             "The cluster also serves clients without a key. To require keys, set `access: keys` "
             "on all nodes.",
@@ -163,7 +163,7 @@ def _check_new(client: NodeClient, name: str, key_id: str | None, places: list[S
 
 
 def _show(key: Json, *, is_chosen: bool) -> None:
-    """Print a key. A secret that the user has chosen stays out of logs."""
+    """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
     if is_chosen:
         form = printable(join_key(key["id"], "SECRET"))
         click.echo(
@@ -202,7 +202,7 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(found)}? Its old secret expires {when}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
-    # A second try would end the overlap of the secret that clients have.
+    # A retry would rotate again, and invalidate the secret that clients still use.
     answer = client.ask("POST", f"/v1/keys/{quoted(found['id'])}/rotate", body=body, repeat=False)
     made, stored = answer.json(), read_login()
     if session.as_json:
@@ -245,7 +245,8 @@ def disallow(session: Session, key: str, place: str) -> None:
     query = {"prefix": where.key} if where.key else None
     key_id = find_key(client, key)["id"]
     client.ask("DELETE", _path_of_rights(client, where.bucket, key_id), query)
-    # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
+    # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
+    # owner.
     now = find_key(client, key_id)
     left = [right for right in now["rights"] if right["bucket"] == where.bucket]
     if rights := ", ".join(describe_grants({**now, "rights": left, "create_buckets": False})):
@@ -263,7 +264,7 @@ def revoke(session: Session, key: str, yes: bool) -> None:
     client = session.client()
     found = find_key(client, key)
     confirm(f"Revoke the key {_name_and_id(found)}? Its clients will lose access.", yes)
-    # It was there a moment ago. So if it is gone now, an earlier try has revoked it.
+    # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
     answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
     revoked, text = answer.json(), ""
     if answer.status == 200:
@@ -312,7 +313,7 @@ def _summarize(key: Json) -> str:
 
 
 def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
-    """Yield the place and the name of each right that the user gave."""
+    """Yield a (path, permission) pair for each --read, --write and --owner option."""
     for right, places in rights.items():
         for text in places:
             place = read_path(text)

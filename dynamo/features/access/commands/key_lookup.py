@@ -14,11 +14,10 @@ from dynamo.text.phrases import names, printable
 Json = Mapping[str, Any]
 
 ALL = "*"
-"""Stands for all buckets, unless one has this name."""
+"""Wildcard for all buckets, unless a bucket is literally named `*`."""
 
 
 def fetch_keys(client: NodeClient) -> list[Json]:
-    """Return all keys of the cluster."""
     keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
     return keys
 
@@ -36,7 +35,7 @@ def find_key(client: NodeClient, text: str) -> Json:
 
 
 def describe_grants(key: Json) -> Iterable[str]:
-    """Yield a few words for each grant of a key."""
+    """Yield a short description of each grant of a key."""
     for right in key.get("in_all_buckets", ()):
         yield f"{right['right']} {ALL}/{right['prefix'] or ''}"
     for right in key["rights"]:
@@ -46,6 +45,5 @@ def describe_grants(key: Json) -> Iterable[str]:
 
 
 def warn_if_open(client: NodeClient) -> None:
-    """Warn if the node does not enforce policies."""
     if client.ask("GET", "/v1/access").json()["access"] == "open":
         click.echo("Warning: Policies have no effect until you set `access: keys`.", err=True)

@@ -1,4 +1,4 @@
-"""The verb `dynamo link`."""
+"""The subcommand `dynamo link`, which prints a presigned URL."""
 
 from __future__ import annotations
 

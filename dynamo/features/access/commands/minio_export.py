@@ -28,13 +28,13 @@ class ExportedKey:
     secret: str | None = field(default=None, repr=False)
     user: str = ""
     policies: dict[str, str] = field(default_factory=dict)
-    """The JSON texts by name."""
+    """JSON policy documents by name."""
 
     session_policy: str = ""
     expires: str | None = None
 
     disabled: str = ""
-    """Why MinIO refuses the key, "" if it does not."""
+    """Why the key is disabled in MinIO, or "" if it is enabled."""
 
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
@@ -46,7 +46,7 @@ class ExportedKey:
 
 
 def read_export(archive: ZipFile) -> dict[str, Json]:
-    """Return the parts of an export. Raise `KeyError` or `ValueError` if it is not one."""
+    """Parse the JSON files of an IAM export. Raise `KeyError` or `ValueError` if it is invalid."""
     parts = {}
     for name in ("policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"):
         with archive.open(f"iam-assets/{name}.json") as file:
@@ -64,7 +64,7 @@ def list_external(export: Mapping[str, Json]) -> list[str]:
 
 
 def list_keys(export: Mapping[str, Json], roots: Collection[str]) -> Iterator[ExportedKey]:
-    """Yield all users and access keys. `roots` may be the root user, whom no export names."""
+    """Yield all users and access keys. `roots` are candidates for the unexported root user."""
     for name, user in sorted(export["users"].items()):
         key = ExportedKey(name, user["secretKey"], name)
         _inherit(export, key)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dynamo.config import Config
 
 TAKE_S = 30.0
-"""Seconds in which a node must take up the token in its file."""
+"""How long to wait for the node to load the token from its file."""
 
 POLL_S = 0.25
 
@@ -53,7 +53,7 @@ def rotate(session: Session, conf: str | None, yes: bool) -> None:
         _require_token(session)
     confirm("Replace the admin token? The old one will stop working.", yes)
     token = new_secret(os.urandom)
-    click.echo(token)  # First, so that no interruption leaves a token that nobody knows.
+    click.echo(token)  # Print first, so that an interruption cannot lose the token.
     if conf is None:
         _send(session, token)
     else:
@@ -76,14 +76,14 @@ def _send(session: Session, token: str) -> None:
     try:
         session.client().ask("PUT", "/v1/token", body={"token": token})
     except Failure as failure:
-        # The answer to a first try may be lost, and the second had the old token.
+        # The first attempt may have succeeded, so that the retry's old token was rejected.
         if not _is_accepted(session, session.login._replace(node=session.nodes.current), token):
             advice = "Keep both tokens until you know which one works with `dynamo status`."
             raise Failure(f"{failure.message} {advice}", failure.exit_code) from None
 
 
 def _leave_in_file(session: Session, conf: str, token: str) -> None:
-    """Write the token where the node looks for it, and wait until the node accepts it."""
+    """Write the token to the node's `secrets/admin`, and wait until the node accepts it."""
     from dynamo.config import ConfigError, load
     from dynamo.config.secret_folder import SecretFolder
 
@@ -106,7 +106,6 @@ def _leave_in_file(session: Session, conf: str, token: str) -> None:
 
 
 def _own_login(config: Config, ca: Path) -> Login:
-    """Return the way to the node on this machine."""
     if config.tls.cert is None and not ca.exists():
         return Login(f"http://{config.listen.api}")
     return Login(f"https://{config.advertise.api}", ca=read_ca(str(ca)) if ca.exists() else "")

@@ -1,4 +1,4 @@
-"""The access keys and rights that a node knows. It checks clients by them without asking others."""
+"""In-memory index of access keys and grants, so that authorization needs no other node."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from dynamo.features.access.rules.entries import (
 from dynamo.kernel.model.bucket import Bucket
 
 Action = Literal["see", "read", "list", "write", "configure"]
-"""Kinds of use of a bucket. `see` asks for no more than that the bucket exists.
-`configure` covers its properties, its rights and its end."""
+"""Coarse action classes. `see` only reveals that a bucket exists. `configure` covers its
+properties, its grants and its deletion."""
 
 _NEEDED: dict[Action, tuple[RightName, ...]] = {
     "see": ("read", "write", "owner"),
@@ -40,22 +40,16 @@ _PUBLIC: dict[Action, tuple[str, ...]] = {
 
 @attrs.define
 class AccessTable:
-    """The keys and rights of a cluster."""
-
     keys: dict[str, StoredKey] = attrs.field(factory=dict)
-    """The keys that exist, by id. Expired ones are among them."""
+    """Access keys by ID, including expired ones."""
 
     first_key: str = ""
     """Id of the first key of the cluster, which owns every bucket without an owner."""
 
     _rights: dict[tuple[bytes, str], frozenset[Right]] = attrs.field(factory=dict)
-    """The rights that exist, by bucket id and key id."""
 
     def update(self, entry: Bucket) -> None:
-        """Take over the latest state of an entry. Entries of an unknown kind are ignored.
-
-        An entry that cannot be decoded gives no access.
-        """
+        """Apply a bucket table entry. Unknown kinds are ignored; corrupt entries grant nothing."""
         if entry.name == FIRST:
             self.first_key = entry.properties.entry.decode("ascii", "replace")
             return
@@ -77,10 +71,7 @@ class AccessTable:
                 self._rights[place] = held
 
     def has_right(self, key_id: str | None, bucket: Bucket, action: Action, key: str = "") -> bool:
-        """Return True if a key has a right to do this with the file `key`, or with files so named.
-
-        `key_id` is the key that the client has proved, None if it has none.
-        """
+        """Return True if ownership or a grant allows `action` on the file or prefix `key`."""
         if key_id is None:
             return False
         if key_id == self.owner_of(bucket):
@@ -92,37 +83,33 @@ class AccessTable:
         )
 
     def can_write(self, key_id: str, bucket: Bucket) -> bool:
-        """Return True if a key has a right to store files in a bucket, also if it is only some."""
+        """Return True if an access key may write to any prefix of a bucket."""
         return key_id == self.owner_of(bucket) or any(
             right.right in _NEEDED["write"] for right in self._held(key_id, bucket)
         )
 
     def is_public(self, bucket: Bucket, action: Action) -> bool:
-        """Return True if the bucket's property `public` lets everybody do this."""
+        """Return True if the bucket's `public` property allows the action anonymously."""
         return bucket.properties.public in _PUBLIC.get(action, ())
 
     def has_any_right(self, key_id: str, bucket: Bucket) -> bool:
-        """Return True if the key has a right in the bucket, also if it is only for some files."""
+        """Return True if an access key owns the bucket or has any grant in it."""
         return key_id == self.owner_of(bucket) or bool(self._held(key_id, bucket))
 
     def _held(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
-        """Return the rights of a key that count in a bucket."""
+        """Return a key's grants for this bucket and for all buckets."""
         rights = self._rights
         return *rights.get((bucket.bucket_id, key_id), ()), *rights.get((ALL_BUCKETS, key_id), ())
 
     def owner_of(self, bucket: Bucket) -> str:
-        """Return the id of the key that owns a bucket, "" if the bucket belongs to nobody.
-
-        A bucket that was made without a key belongs to the first key of the cluster.
-        """
+        """Return the ID of the bucket's owner, defaulting to the cluster's first key, or ""."""
         return bucket.properties.owner or self.first_key
 
     def count_rights(self, bucket_id: bytes, key_id: str) -> int:
-        """Return how many rights a key has in a bucket."""
         return len(self._rights.get((bucket_id, key_id), ()))
 
     def rights(self, bucket_id: bytes | None = None, key_id: str | None = None) -> list[Right]:
-        """Return the rights of a bucket, of a key, or all, sorted. None stands for any."""
+        """Return sorted grants, optionally filtered by bucket and by access key."""
         found: Iterable[Right] = (
             right
             for (place, holder), rights in self._rights.items()

@@ -1,8 +1,7 @@
-"""Access control lists (ACLs) of buckets and objects, as S3 has them.
+"""S3 access control lists (ACLs) for buckets and objects.
 
-An ACL says who owns the bucket or the object, and grants permissions to other users or groups. It
-never takes a right away. The source is "Access control list (ACL) overview" in the AWS
-documentation.
+An ACL names the owner and grants permissions; it never denies. See "Access control list (ACL)
+overview" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ ALL_KEYS = "AuthenticatedUsers"
 """The group of all clients that have an access key."""
 
 LOG_DELIVERY = "LogDelivery"
-"""The group that delivers access logs on AWS. Nobody here belongs to it."""
+"""AWS's log delivery group, which has no members in this store."""
 
 GROUPS = frozenset((EVERYBODY, ALL_KEYS, LOG_DELIVERY))
 PUBLIC_GROUPS = frozenset((EVERYBODY, ALL_KEYS))
@@ -29,8 +28,6 @@ GRANTS_MAX = 100
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
-    """A permission that somebody has."""
-
     grantee: str
     """Id of an access key, or one of `GROUPS`."""
 
@@ -38,18 +35,13 @@ class Grant(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Acl(msgspec.Struct, frozen=True, array_like=True):
-    """The ACL of a bucket or an object."""
-
     owner: str
     """Id of the access key that owns the bucket or the object, "" for one without an owner."""
 
     grants: tuple[Grant, ...]
 
     def allows(self, key_id: str | None, permission: Permission, *, ignores_groups: bool) -> bool:
-        """Return True if the ACL grants a permission to a client.
-
-        With `ignores_groups`, only grants to single keys count.
-        """
+        """Return True if the ACL grants a permission. `ignores_groups` skips group grants."""
         names = {key_id} if key_id else set()
         if not ignores_groups:
             names |= PUBLIC_GROUPS if key_id else {EVERYBODY}
@@ -60,12 +52,12 @@ class Acl(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_public(self) -> bool:
-        """Return True if the ACL grants something to a group that anybody can belong to."""
+        """True if the ACL has a grant to AllUsers or AuthenticatedUsers."""
         return any(grant.grantee in PUBLIC_GROUPS for grant in self.grants)
 
     @property
     def is_private(self) -> bool:
-        """Return True if only the owner has permissions, and has all of them."""
+        """True if the only grant is FULL_CONTROL for the owner."""
         return self.grants == (Grant(self.owner, "FULL_CONTROL"),)
 
 
@@ -83,12 +75,11 @@ _FOR_BUCKET_OWNER: dict[str, Permission] = {
 
 
 def private_acl(owner: str) -> Acl:
-    """Return the ACL of a bucket or an object for which nobody asked for another one."""
     return Acl(owner, (Grant(owner, "FULL_CONTROL"),))
 
 
 def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
-    """Return an ACL that S3 has a name for, or None if there is no such name."""
+    """Return the canned ACL with this name, or None if the name is unknown."""
     own = private_acl(owner).grants
     if name in _FOR_BUCKET_OWNER:
         more = (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),) if bucket_owner != owner else ()
@@ -97,7 +88,6 @@ def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
 
 
 def encode_acl(acl: Acl) -> str:
-    """Return the text in which an ACL is stored."""
     return msgspec.json.encode(acl).decode()
 
 
@@ -105,7 +95,7 @@ _decoder = msgspec.json.Decoder(Acl)
 
 
 def decode_acl(text: str) -> Acl:
-    """Return a stored ACL. If it cannot be read, it belongs to nobody and grants nothing."""
+    """Decode a stored ACL. An undecodable ACL has no owner and grants nothing."""
     try:
         return _decoder.decode(text)
     except msgspec.MsgspecError:
@@ -113,4 +103,4 @@ def decode_acl(text: str) -> Acl:
 
 
 Ownership = Literal["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"]
-"""Says if ACLs count, and who owns an object that another user uploads."""
+"""S3 Object Ownership: whether ACLs are enabled, and who owns other users' uploads."""

@@ -1,15 +1,8 @@
-"""The policy engine: parses and evaluates bucket policies and the identity policies of keys.
+"""Parses and evaluates bucket policies and identity policies.
 
-A policy has statements. Each says to whom it applies, to which actions, to which resources, and
-under which conditions (`dynamo.features.access.rules.policy_conditions`):
-
-    {"Statement": [{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
-                    "Resource": "arn:aws:s3:::album/public/*"}]}
-
-A statement that denies wins over all that allow. `parse_policy` refuses every element that this
-module does not evaluate, so nothing in a stored policy is ignored. The source is "Policies and
-permissions in Amazon S3" and "IAM JSON policy elements reference" in the AWS documentation. No
-maintained library evaluates such policies outside AWS.
+An explicit Deny overrides any Allow. The parser rejects every element that it cannot evaluate, so
+no part of a stored policy is ignored. See "IAM JSON policy elements reference" in the AWS
+documentation. No maintained library evaluates such policies outside AWS.
 """
 
 from __future__ import annotations
@@ -42,17 +35,17 @@ from dynamo.text.decoding import parse_json
 POLICY_BYTES_MAX = 20 * 1024
 
 VARIABLES_MAX = 10
-"""Texts of a policy that may have variables. Each costs up to some milliseconds in a request."""
+"""Maximum strings with variables per policy. Each can cost milliseconds per request."""
 
 STARS_MAX = 2000
-"""Characters `*` that a policy may have. The first use of a pattern takes time for each of them.
-This is enough for two in each resource of the longest policy."""
+"""Maximum `*` wildcards per policy, to bound compile time. Allows two per resource at maximum
+size."""
 
 EVERYBODY = "*"
-"""Stands for all clients, also those without an access key."""
+"""The principal that matches all clients, including anonymous ones."""
 
 _NOBODY = ""
-"""Stands for services of AWS and for users who sign in elsewhere. None of them is a client here."""
+"""Placeholder for AWS service and federated principals, which match no client."""
 
 _ARN = "arn:aws:s3:::"
 _USER_ARN = "arn:aws:iam::"
@@ -63,24 +56,24 @@ _IDENTITY_ACTIONS = (*_KNOWN_ACTIONS, *map(str.lower, ACCOUNT_ACTIONS))
 Verdict = Literal["allow", "deny", "silent"]
 
 Scope = Literal["one", "all", "some"]
-"""Whether a question is about one resource, or about all or some resources with a prefix."""
+"""Whether a check covers one resource, or all or some resources under a prefix."""
 
 
 @attrs.frozen
 class PolicyQuestion:
-    """A request that a policy decides about."""
+    """The request context against which a policy is evaluated."""
 
     key_id: str | None
-    """The access key of the client, None if it has none."""
+    """The client's access key ID, or None if anonymous."""
 
     action: str
     """The action, a name in `dynamo.features.access.rules.s3_actions`."""
 
     resource: str
-    """The bucket, or the bucket, a slash and the key."""
+    """`BUCKET` or `BUCKET/KEY`."""
 
     values: Values
-    """Returns the values that conditions ask for."""
+    """Resolves condition keys."""
 
     scope: Scope = "one"
 
@@ -93,27 +86,25 @@ class PolicyQuestion:
 
 @attrs.frozen
 class Choice:
-    """A list in a statement, for example of actions. It names what applies, or what does not."""
+    """A statement's list of principals, actions or resources, negated for `NotAction` etc."""
 
     items: tuple[str, ...]
     is_negated: bool = False
 
     def has(self, found: bool) -> bool:
-        """Return True if the statement applies, given that an item was found in the list or not."""
+        """Return whether the element matches, given whether one of its items did."""
         return found != self.is_negated
 
 
 @attrs.frozen
 class Statement:
-    """A rule of a policy."""
-
     effect: Literal["allow", "deny"]
 
     principals: Choice
     """Ids of access keys, or `EVERYBODY`."""
 
     actions: Choice
-    """Patterns of action names in small letters, without the prefix `s3:`."""
+    """Lowercase action patterns, without the `s3:` prefix."""
 
     resources: Choice
     """Patterns of resources, without the prefix `arn:aws:s3:::`."""
@@ -124,7 +115,7 @@ class Statement:
     """Names the statement in messages, by its position and its Sid."""
 
     def applies(self, question: PolicyQuestion) -> bool:
-        """Return True if the statement is about this request."""
+        """Return True if the principal, action, resource and conditions all match."""
         who, name = self.principals.items, question.action.lower()
         if not (
             self.principals.has(EVERYBODY in who or question.key_id in who)
@@ -137,9 +128,10 @@ class Statement:
         return is_covered and all(each.holds(question.values) for each in self.conditions)
 
     def _applies_to_prefix(self, question: PolicyQuestion) -> bool:
-        """For "all", an Allow must cover the prefix and a Deny need only overlap it.
+        """Match the statement against a prefix instead of a single resource.
 
-        For "some" it is the reverse.
+        For scope "all", an Allow must cover the prefix and a Deny need only overlap it. For "some"
+        it is the reverse.
         """
         must_cover = (self.effect == "allow") == (question.scope == "all")
         test = _covers_prefix if must_cover != self.resources.is_negated else _may_overlap
@@ -156,17 +148,14 @@ class Statement:
         return all("*" in c.items and not c.is_negated for c in (self.actions, self.resources))
 
     def texts(self) -> Iterable[str]:
-        """Yield the texts that may have variables."""
+        """Yield the resources and condition values, which may contain policy variables."""
         yield from self.resources.items
         for condition in self.conditions:
             yield from condition.wanted
 
     @property
     def is_public(self) -> bool:
-        """Return True if the statement gives something to clients that it does not name.
-
-        The source is "The meaning of public" in the AWS documentation.
-        """
+        """True if the statement is public, per "The meaning of public" in the AWS documentation."""
         if self.effect == "deny":
             return False
         is_for_all = EVERYBODY in self.principals.items or self.principals.is_negated
@@ -175,12 +164,9 @@ class Statement:
 
 @attrs.frozen
 class Policy:
-    """A parsed policy document."""
-
     statements: tuple[Statement, ...]
 
     def verdict(self, question: PolicyQuestion) -> Verdict:
-        """Return what the policy says about a request."""
         found = self.find(question)
         return "silent" if found is None else found.effect
 
@@ -200,18 +186,16 @@ class Policy:
 
     @property
     def is_public(self) -> bool:
-        """Return True if the policy gives something to everybody."""
         return any(statement.is_public for statement in self.statements)
 
     @property
     def key_ids(self) -> frozenset[str]:
-        """Return the access keys that the policy names."""
         named = (item for each in self.statements for item in each.principals.items)
         return frozenset(named) - {EVERYBODY, _NOBODY}
 
 
 def _covers(pattern: str, question: PolicyQuestion) -> bool:
-    """Return True if a resource of a statement includes that of a request."""
+    """Return True if a resource pattern matches the requested resource."""
     if question.alias and question.alias == fill(pattern, question.values):
         return True
     if has_variables(pattern):
@@ -224,7 +208,7 @@ def _covers_prefix(pattern: str, question: PolicyQuestion) -> bool:
 
 
 def _may_overlap(pattern: str, question: PolicyQuestion) -> bool:
-    """Return False only if no resource with the question's prefix can match a pattern."""
+    """Return False only if the pattern cannot match any resource under the requested prefix."""
     filled, prefix = fill(pattern, question.values), question.resource
     if filled is None:
         return True
@@ -289,7 +273,7 @@ def parse_identity_statement(
 
 
 def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
-    """Return the statements of a policy, and whether its version has variables."""
+    """Return a policy's statements, and whether its Version supports variables."""
     document = parse_document(text)
     _refuse_others(document, ("Version", "Id", "Statement"))
     version = document.get("Version", _VERSIONS[1])
@@ -322,7 +306,7 @@ def _statement(
 
 
 def _choice(statement: Mapping[str, Any], name: str, read: Any) -> Choice:
-    """Return a list of a statement, which is there under its name or under "Not" and the name."""
+    """Parse a statement element or its negation, such as `Action` or `NotAction`."""
     is_negated = f"Not{name}" in statement
     if is_negated == (name in statement):
         raise PolicyError(f"A statement must have either {name} or Not{name}.")
@@ -343,17 +327,14 @@ def _principals(value: Any) -> Iterable[str]:
 
 
 def _outsider(kind: str, text: str) -> str:
-    """Return what stands for a service of AWS, or for a user who signs in elsewhere."""
+    """Validate a Service or Federated principal, and return a placeholder for it."""
     if kind == "Service" and not text.endswith(".amazonaws.com"):
         raise PolicyError(f"The Principal {text!r} is not the name of a Service.")
     return _NOBODY
 
 
 def _principal(text: str) -> str:
-    """Return the id of the access key that a principal names.
-
-    Each access key is a user of its own. Its id is its account, its name and its canonical id.
-    """
+    """Return a principal's access key ID, which also serves as account, user and canonical ID."""
     if not text:
         raise PolicyError("The policy has an empty Principal.")
     if not text.startswith(_USER_ARN):
@@ -391,7 +372,7 @@ def _resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable
 
 
 def _require_resource(actions: Choice, resources: Choice) -> None:
-    """Refuse a statement with an action that cannot apply to any of its resources."""
+    """Reject a statement whose action cannot apply to any of its resources."""
     if resources.is_negated:
         return
     has_objects = any("/" in item or item.endswith("*") for item in resources.items)
@@ -407,14 +388,14 @@ def _require_resource(actions: Choice, resources: Choice) -> None:
 
 
 def _refuse_others(found: Mapping[str, Any], known: Iterable[str]) -> None:
-    """Refuse elements that are not known, because they could not be obeyed."""
+    """Reject unknown policy elements, because they could not be enforced."""
     others = sorted(found.keys() - set(known))
     if others:
         raise PolicyError(f"The policy has an element that is not supported: {others[0]}.")
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Return a JSON object. Refuse repeated names, of which only the last would have an effect."""
+    """Build a JSON object, rejecting duplicate keys instead of silently keeping the last."""
     found = dict(pairs)
     if len(found) < len(pairs):
         raise PolicyError("The policy has an element twice.")

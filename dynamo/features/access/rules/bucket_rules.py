@@ -17,23 +17,20 @@ ACL = "acl"
 POLICY = "policy"
 BLOCK = "public-access"
 OWNERSHIP = "ownership"
-"""Names of the bucket's documents that concern access."""
+"""Names of the bucket configuration entries for access control."""
 
 
 class PublicAccessBlock(msgspec.Struct, frozen=True):
-    """Says which ways to make a bucket or its objects public are closed."""
+    """S3's PublicAccessBlock configuration."""
 
     block_public_acls: bool = False
-    """Refuse a new ACL that grants something to everybody."""
 
     ignore_public_acls: bool = False
-    """Ignore what ACLs grant to everybody."""
 
     block_public_policy: bool = False
-    """Refuse a new policy that gives something to everybody."""
 
     restrict_public_buckets: bool = False
-    """Let a policy that gives something to everybody allow nothing."""
+    """If the bucket policy is public, ignore its Allow statements."""
 
 
 OPEN = PublicAccessBlock()
@@ -42,40 +39,34 @@ CLOSED = PublicAccessBlock(True, True, True, True)
 
 @attrs.frozen
 class BucketRules:
-    """The rules for access that the documents of a bucket contain."""
-
     acl: Acl
     policy: Policy | None = None
     is_readable: bool = True
-    """False if this release cannot read a document. Then only the bucket's owner has access."""
+    """False if this release cannot parse the settings. Only the bucket owner then has access."""
 
     block: PublicAccessBlock = OPEN
     ownership: Ownership = "ObjectWriter"
 
     @property
     def has_acls(self) -> bool:
-        """Return True if ACLs count in this bucket."""
         return self.ownership != "BucketOwnerEnforced"
 
     @property
     def has_public_policy(self) -> bool:
-        """Return True if the policy gives something to everybody."""
         return self.policy is not None and self.policy.is_public
 
     @property
     def is_public(self) -> bool:
-        """Return True if the policy or the bucket's ACL gives something to everybody."""
+        """True if the bucket policy or an effective bucket ACL grants public access."""
         counts = self.has_acls and not self.block.ignore_public_acls
         return self.has_public_policy or (counts and self.acl.is_public)
 
 
 def rules_of(bucket: Bucket) -> BucketRules:
-    """Return what a bucket's documents say about access."""
     return rules_with(bucket.name, bucket.properties)
 
 
 def rules_with(name: str, properties: BucketProperties) -> BucketRules:
-    """Return what the documents of the bucket `name` say about access."""
     if not properties.documents:
         return _without_documents(properties.owner)
     texts = [properties.document(part) for part in (ACL, POLICY, BLOCK, OWNERSHIP)]

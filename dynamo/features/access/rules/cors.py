@@ -1,8 +1,6 @@
-"""Rules by which web pages of other sites may use a bucket (cross-origin resource sharing, CORS).
+"""Bucket CORS rules: validation, storage and matching. The first matching rule applies.
 
-A browser first asks with an OPTIONS request which methods and headers a page of some origin may
-send. The first rule that fits the request answers. The source is "Elements of a CORS configuration"
-in the AWS documentation.
+See "Elements of a CORS configuration" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from dynamo.errors import BadRequest
 from dynamo.features.access.rules.patterns import matches_pattern
 
 CORS = "cors"
-"""Name of the bucket's document with the rules."""
+"""Name of the bucket configuration entry for CORS."""
 
 METHODS = ("GET", "PUT", "HEAD", "POST", "DELETE")
 RULES_MAX = 100
@@ -50,7 +48,7 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str = ""
 
     def fits(self, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
-        """Return True if a page of this origin may send such a request."""
+        """Return True if the rule allows this origin, method and headers."""
         return (
             method in self.methods
             and any(matches_pattern(pattern, origin) for pattern in self.origins)
@@ -62,7 +60,7 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
         return all(any(matches_pattern(each, name) for each in patterns) for name in names)
 
     def response_headers(self, origin: str) -> list[tuple[str, str]]:
-        """Return the headers that let the browser show a response to the page."""
+        """Return the Access-Control-* and Vary headers for an allowed origin."""
         is_for_all = "*" in self.origins
         found = [("Access-Control-Allow-Origin", "*" if is_for_all else origin)]
         if not is_for_all:
@@ -103,12 +101,11 @@ def check_rules(rules: Sequence[CorsRule]) -> None:
 
 
 def encode_rules(rules: Sequence[CorsRule]) -> str:
-    """Return the text in which the rules of a bucket are stored."""
     return msgspec.json.encode(rules).decode()
 
 
 def decode_rules(text: str) -> tuple[CorsRule, ...]:
-    """Return the rules of a bucket. There are none if the text is empty or cannot be read."""
+    """Decode stored CORS rules. Empty or invalid input yields no rules."""
     try:
         return _decoder.decode(text) if text else ()
     except msgspec.MsgspecError:
@@ -118,6 +115,6 @@ def decode_rules(text: str) -> tuple[CorsRule, ...]:
 def find_rule(
     rules: Iterable[CorsRule], origin: str, method: str, headers: Iterable[str] = ()
 ) -> CorsRule | None:
-    """Return the first rule that fits a request, or None."""
+    """Return the first CORS rule that matches a request, or None."""
     asked = tuple(headers)
     return next((rule for rule in rules if rule.fits(origin, method, asked)), None)

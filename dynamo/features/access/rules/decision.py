@@ -40,7 +40,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """A request to authorize."""
 
     bucket: Bucket
-    """It need not exist. Its name is "" if the request is not about a bucket."""
+    """The target bucket, which may not exist. Its name is "" for account-level actions."""
 
     key_id: str | None
     """The client's access key, None for an anonymous client."""
@@ -55,10 +55,10 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the values of condition keys."""
 
     operation: str = ""
-    """The main action of the S3 operation that needs this one, "" on the API port."""
+    """The S3 operation's main action, which may differ from `action`. "" on the API port."""
 
     scope: Scope = "one"
-    """The objects with the prefix `key` for which an identity policy must allow the action."""
+    """Whether an identity policy must allow one object, or all or some under the prefix `key`."""
 
     stored: Acl | None = None
     """The object's ACL. None if there is no object, or only the bucket owner has access."""
@@ -67,12 +67,10 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """True if the client is uploading the object and will own it."""
 
     is_key_free: bool = False
-    """True if a read has shown that the key has no object, or one that the client owns."""
+    """True if a read confirmed that the object is absent or owned by the client."""
 
 
 class Decision(NamedTuple):
-    """The result of an authorization."""
-
     is_allowed: bool
     reason: str
     """Completes "Allowed by" or "Denied by"."""
@@ -97,7 +95,7 @@ def decide(table: AccessTable, access: Access) -> Decision:
 
 
 def decide_listing(table: AccessTable, access: Access, buckets: Iterable[Bucket]) -> Decision:
-    """Decide about `ListAllMyBuckets`. MinIO also allows it to a key that sees any bucket."""
+    """Authorize `ListAllMyBuckets`. MinIO also allows it for a key that can see any bucket."""
     found = decide(table, replace(access, bucket=Bucket("")))
     if found.is_allowed or not is_imported(table, access.key_id):
         return found
@@ -143,7 +141,7 @@ def _decide_in_bucket(table: AccessTable, access: Access, own: PolicyResult) -> 
 def _decide_for_guest(
     table: AccessTable, access: Access, rules: BucketRules, allowing: Statement | None
 ) -> Decision:
-    """Decide for a client without a permission of its own."""
+    """Authorize by bucket policy, public access or ACL, for a client that has no grant."""
     action, is_restricted = ACTIONS[access.action], rules.block.restrict_public_buckets
     if is_imported(table, access.key_id):
         # In MinIO, public access is for anonymous clients only.
@@ -165,7 +163,7 @@ def _decide_for_guest(
 
 
 def _connect(table: AccessTable, access: Access) -> Decision:
-    """Refuse a key that can do nothing before its request is read."""
+    """Reject a key whose policy denies everything, before the request body is read."""
     policy = policy_of(table, access.key_id)
     is_refused = policy is not None and denies_everything(policy)
     return Decision(False, "the key's policy") if is_refused else _ANY_KEY
@@ -185,7 +183,7 @@ def _find_name_taken(table: AccessTable, access: Access) -> Decision:
 
 
 def _list_buckets(table: AccessTable, access: Access) -> Decision:
-    """Decide about the request for a listing. `SeeBucket` filters its content."""
+    """Authorize ListBuckets. `SeeBucket` then filters the result."""
     own = _ask_key(table, access)
     is_default = own is SILENT and access.key_id and not is_imported(table, access.key_id)
     return _ANY_KEY if is_default else _decision(own)
@@ -210,7 +208,7 @@ def _see_bucket(table: AccessTable, access: Access) -> Decision:
 
 
 def _store_something(table: AccessTable, access: Access) -> Decision:
-    """Decide whether a form may send its file before the file's name."""
+    """Decide whether a form upload may be staged before its file name is known."""
     has_grant = access.key_id is not None and table.can_write(access.key_id, access.bucket)
     use = replace(access, action="PutObject", scope="some")
     return _allow_any(table, [use], has_grant=has_grant)
@@ -227,7 +225,7 @@ def _allow_any(table: AccessTable, uses: list[Access], *, has_grant: bool) -> De
 
 
 def _manage_grants(table: AccessTable, access: Access) -> Decision:
-    """A key's policy can deny this but not allow it, or the key could make itself an owner."""
+    """Authorize changing grants. An identity policy can only deny this, to prevent escalation."""
     asked = replace(access, action="PutBucketPolicy")
     found = decide(table, asked)
     if found.is_allowed and access.bucket.is_there:
@@ -236,7 +234,7 @@ def _manage_grants(table: AccessTable, access: Access) -> Decision:
 
 
 def _force_delete(table: AccessTable, access: Access) -> Decision:
-    """Decide about deleting a bucket with its objects. S3 only deletes empty buckets."""
+    """Authorize deleting a bucket with its objects, for which S3 has no action."""
     found = decide(table, replace(access, action="DeleteBucket"))
     if not found.is_allowed or policy_of(table, access.key_id) is None:
         return found
@@ -259,11 +257,10 @@ _SPECIAL: dict[str, Callable[[AccessTable, Access], Decision]] = {
     "ManageGrants": _manage_grants,
     FORCE_DELETE: _force_delete,
 }
-"""The actions that bucket policies have no name for."""
+"""Handlers for actions that bucket policies cannot name."""
 
 
 def policy_of(table: AccessTable, key_id: str | None) -> KeyPolicy | None:
-    """Return the identity policy of a key, if it has one."""
     key = table.keys.get(key_id or "")
     return None if key is None else key.policy
 
@@ -295,10 +292,9 @@ def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key:
 
 
 def owner_of_upload(table: AccessTable, upload: Access) -> str | None:
-    """Return the access key that will own an uploaded object.
+    """Return the ID of the access key that will own an upload, or None for the bucket owner.
 
-    None stands for the bucket owner. "" stands for an anonymous client, whose uploads belong to the
-    bucket owner too, but who may set their ACL.
+    "" means an anonymous client: the bucket owner owns the upload, but the client may set its ACL.
     """
     bucket, key_id = upload.bucket, upload.key_id
     if not rules_of(bucket).has_acls or table.has_right(key_id, bucket, "write", upload.key):

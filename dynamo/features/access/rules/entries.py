@@ -1,16 +1,14 @@
-"""The form in which access keys and rights are stored.
+"""The stored format of access keys and grants.
 
-Each of them is an entry of its own in the table of buckets, which all members replicate. So it has
-the promises of a bucket: once a change is acknowledged, a majority has it on disk, and all members
-that are up know it. Deleting an entry wins over everything older, so a revoked key never returns.
+Each is a separate entry in the replicated bucket table, so concurrent grants do not conflict. An
+acknowledged change is durable on a majority and known to all live members. A deletion overrides all
+older states, so a revoked key never reappears.
 
     \\0key/ID                            an access key
-    \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a right of a key in a bucket, or without BUCKET_ID in all
+    \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a grant; an empty BUCKET_ID means all buckets
     \\0admin                             the digest of the admin token
-    \\0admin/former/DIGEST               an admin token that was replaced
-    \\0first                             the id of the first key, which owns buckets without owner
-
-Each right has an entry of its own, so two rights that are given at the same time are both kept.
+    \\0admin/former/DIGEST               a retired admin token
+    \\0first                             the ID of the first key, which owns ownerless buckets
 """
 
 from __future__ import annotations
@@ -23,8 +21,8 @@ from dynamo.kernel.model.bucket import ENTRY_MARK
 from dynamo.kernel.model.formats.entries import ADMIN, KEY_MARK, RIGHT_MARK
 
 RightName = Literal["read", "write", "owner"]
-"""`read` is to get and list files, `write` is to store and delete them. `owner` is both, and also
-to change the bucket's properties and rights, and to delete the bucket."""
+"""`read` allows getting and listing files; `write` allows storing and deleting them. `owner`
+includes both, plus configuring and deleting the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
@@ -32,10 +30,10 @@ FIRST = ENTRY_MARK + "first"
 FORMER_ADMIN = ADMIN + "/former/"
 
 ALL_BUCKETS = b""
-"""Stands for the id of a bucket in a right that covers all of them, also those that come later."""
+"""The bucket ID of a grant that applies to all current and future buckets."""
 
 NAME_BYTES_MAX = 511
-"""The name of an entry is the key of a row."""
+"""Entry names are database keys, so LMDB's key size limit applies."""
 
 
 _RESTRICTED = b"\xc1"
@@ -57,22 +55,18 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
-    """The content of a key's entry."""
-
     name: str
-    """A name for people."""
 
     secret: bytes
     """The secret, encrypted (`dynamo.features.encryption.rules.sealing`)."""
 
     expires_ms: int | None = None
-    """Wall clock time at which the key ends, in milliseconds since the epoch."""
+    """Expiry time, in milliseconds since the epoch."""
 
     create_buckets: bool = False
-    """True if the key may create buckets."""
 
     email: str = ""
-    """An address by which S3 clients can name the key's user, "" if there is none."""
+    """Identifies the key in S3 ACLs. May be empty."""
 
     old_secret: bytes = b""
     """The secret before the last rotation, encrypted. It is accepted before `old_until_ms`."""
@@ -89,17 +83,16 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Right(msgspec.Struct, frozen=True):
-    """A right of a key in a bucket."""
+    """A grant: one permission for one access key in a bucket."""
 
     bucket_id: bytes
     key_id: str
     right: RightName
     prefix: str = ""
-    """The right is only for files whose names begin with this."""
+    """Restricts the grant to files with this prefix."""
 
     @property
     def entry_name(self) -> str:
-        """Return the name of the entry that stores this right."""
         holder = self.key_id.replace("/", ",")  # No id has a comma.
         return f"{RIGHT_MARK}{self.bucket_id.hex()}/{holder}/{self.right}/{self.prefix}"
 
@@ -108,20 +101,16 @@ _stored_key = msgspec.msgpack.Decoder(StoredKey)
 
 
 def key_entry_name(key_id: str) -> str:
-    """Return the name of the entry that stores a key."""
     return KEY_MARK + key_id
 
 
 def key_id_of(name: str) -> str | None:
-    """Return the id of the key that an entry stores, or None for other entries."""
+    """Extract the access key ID from an entry name. Return None for other entries."""
     return name.removeprefix(KEY_MARK) if name.startswith(KEY_MARK) else None
 
 
 def right_of(name: str) -> Right | None:
-    """Return the right that an entry stores, or None for other entries.
-
-    Also return None if the entry cannot be decoded.
-    """
+    """Parse a grant from an entry name. Return None for other or malformed entries."""
     if not name.startswith(RIGHT_MARK):
         return None
     try:
@@ -133,11 +122,10 @@ def right_of(name: str) -> Right | None:
 
 
 def encode_key(key: StoredKey) -> bytes:
-    """Return the content of a key's entry."""
     is_restricted = key.policy is not None or key.is_disabled
     return (_RESTRICTED if is_restricted else b"") + msgspec.msgpack.encode(key)
 
 
 def decode_key(data: bytes) -> StoredKey:
-    """Return the key that an entry contains. Raise `msgspec.MsgspecError` if it has none."""
+    """Decode a stored access key. Raise `msgspec.MsgspecError` if it is malformed."""
     return _stored_key.decode(data.removeprefix(_RESTRICTED))

@@ -18,12 +18,10 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.text.cache import TextCache
 
 KEY_POLICY_BYTES_MAX = 128 * 1024
-"""Size of all policy documents of one key."""
+"""Maximum total size of one key's policy documents."""
 
 
 class PolicyResult(NamedTuple):
-    """What an identity policy says about a request, and which statement says so."""
-
     verdict: Verdict
     reason: str = ""
 
@@ -41,7 +39,7 @@ def validate_policy(policy: KeyPolicy) -> None:
 
 
 def denies_everything(policy: KeyPolicy) -> bool:
-    """Return True if no request can be allowed, whatever it names."""
+    """Return True if the policy denies every possible request."""
     try:
         parsed = [_parse(policy, text) for text in _texts(policy)]
     except PolicyError:
@@ -50,7 +48,7 @@ def denies_everything(policy: KeyPolicy) -> bool:
 
 
 def evaluate(policy: KeyPolicy, question: PolicyQuestion) -> PolicyResult:
-    """Return what a policy says about a request. One that cannot be parsed denies it."""
+    """Evaluate an identity policy for a request. An unparsable policy denies."""
     try:
         if not policy.minio_user:
             return _evaluate(policy, question)

@@ -103,7 +103,7 @@ def _statement(found: Mapping[str, Any], number: int) -> Statement:
 
 
 def adapt_question(question: PolicyQuestion, user: str) -> PolicyQuestion:
-    """Return the question that MinIO asks for the same request of `user`."""
+    """Translate a policy check into the one that MinIO would make for `user`."""
     action, resource = _UNVERSIONED.get(question.action, question.action), question.resource
     if question.operation == "PutObject":
         action = _OF_UPLOADS.get(action, action)

@@ -1,7 +1,6 @@
-"""Texts of policies: patterns with `*` and `?`, and variables such as `${aws:username}`.
+"""Wildcards (`*`, `?`) and variables (`${aws:username}`) in policy strings.
 
-A variable stands for a value of the request. `${aws:username, 'nobody'}` has a default for requests
-without that value. `${*}`, `${?}` and `${$}` stand for these three characters. The source is "IAM
+`${aws:username, 'nobody'}` supplies a default. `${*}`, `${?}` and `${$}` are escapes. See "IAM
 policy elements: Variables and tags" in the AWS documentation.
 """
 
@@ -15,8 +14,7 @@ from collections.abc import Callable, Iterable
 from dynamo.text.cache import TextCache
 
 Values = Callable[[str], Iterable[str]]
-"""Returns the values that a request has for a condition key in small letters, none if it has no
-such value."""
+"""Maps a lowercase condition key to the request's values for it, if any."""
 
 _SIGNS = frozenset("*?$")
 _VARIABLE = re.compile(r"\$\{([^{},']+)(?:,\s*'((?:[^']|'')*)'\s*)?\}")
@@ -24,7 +22,7 @@ _VARIABLE = re.compile(r"\$\{([^{},']+)(?:,\s*'((?:[^']|'')*)'\s*)?\}")
 
 
 def matches_pattern(pattern: str, text: str) -> bool:
-    """Return True if a text fits a pattern, in which `*` is any text and `?` any character."""
+    """Match `text` against a pattern with the wildcards `*` and `?`."""
     if "?" not in pattern:
         head, star, tail = pattern.partition("*")
         if not star:
@@ -35,16 +33,11 @@ def matches_pattern(pattern: str, text: str) -> bool:
 
 
 def has_variables(text: str) -> bool:
-    """Return True if `fill` or `matches_filled` must put in the values of a request."""
     return "${" in text
 
 
 def read_variables(text: str, read_key: Callable[[str], str]) -> str:
-    """Return a text in which the names of all variables have the form in which they are looked up.
-
-    `read_key` returns that form, and raises an error for an unknown name. Raise `ValueError` if a
-    variable is not complete.
-    """
+    """Normalize variable names with `read_key`. Raise `ValueError` for a malformed variable."""
     if "${" in _VARIABLE.sub(" ", text):
         raise ValueError(text)
 
@@ -59,23 +52,20 @@ def read_variables(text: str, read_key: Callable[[str], str]) -> str:
 
 
 def without_variables(text: str) -> str:
-    """Return a text whose variables mean only themselves, as in policies of the first version."""
+    """Escape `${`, which is literal in policies of version 2008-10-17."""
     return text.replace("${", "${$}{")
 
 
 def fill(text: str, values: Values) -> str | None:
-    """Return a text with the values of a request, None if a value is missing."""
+    """Substitute policy variables. Return None if one has no value."""
     return _join(text, values, str, str)
 
 
 def matches_filled(pattern: str, text: str, values: Values) -> bool:
-    """Return True if a text fits a pattern with the values of a request.
-
-    A `*` in a value is no wildcard. Nothing fits if a value is missing.
-    """
+    """Match a pattern after substituting its variables literally. A missing value never matches."""
     shortest = _join(pattern, values, _without_stars, str)
     if shortest is None or len(shortest) > len(text):
-        return False  # It takes long to prepare a long pattern, and this one cannot fit.
+        return False  # Avoid compiling a long pattern that cannot match.
     filled = _join(pattern, values, _as_glob, glob.escape)
     return filled is not None and _expression(filled).match(text) is not None
 
@@ -83,9 +73,9 @@ def matches_filled(pattern: str, text: str, values: Values) -> bool:
 def _join(
     text: str, values: Values, write: Callable[[str], str], write_value: Callable[[str], str]
 ) -> str | None:
-    """Return a text with values in place of its variables, None if a value is missing.
+    """Substitute variables, or return None if one has no value.
 
-    `write_value` converts each value, and `write` the text between the variables.
+    `write_value` converts each value, and `write` the text between variables.
     """
     made, end = "", 0
     for found in _VARIABLE.finditer(text):
@@ -98,7 +88,7 @@ def _join(
 
 
 def _value(found: re.Match[str], values: Values) -> str | None:
-    """Return the value of a variable. Several values count as none, because no text has both."""
+    """Return a variable's value, or its default if it is missing or multivalued."""
     given = tuple(values(found[1]))
     if len(given) == 1:
         return given[0]
@@ -115,5 +105,5 @@ def _as_glob(pattern: str) -> str:
 
 @TextCache
 def _expression(pattern: str) -> re.Pattern[str]:
-    # `fnmatch` makes expressions that need no backtracking, so no pattern is slow.
+    # `fnmatch` generates expressions that are safe from catastrophic backtracking.
     return re.compile(fnmatch.translate(pattern))

@@ -1,10 +1,7 @@
-"""Conditions of bucket policies, such as "only from this network" or "only over TLS".
+"""Parses and evaluates the Condition element of a policy statement.
 
-    "Condition": {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"},
-                  "StringLike": {"s3:prefix": ["2026/*", "2027/*"]}}
-
-All conditions of a statement must hold. Of several values, one is enough. The sources are "IAM JSON
-policy elements: Condition operators" and "Condition keys for Amazon S3" in the AWS documentation.
+All conditions must hold; within one, any value may match. See "IAM JSON policy elements: Condition
+operators" and "Condition keys for Amazon S3" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -35,7 +32,7 @@ Test = Callable[[str, str], bool]
 KEYS_OF_CLIENTS = frozenset(
     ("aws:principalaccount", "aws:principalarn", "aws:userid", "aws:username")
 )
-"""The condition keys that tell which client sends a request."""
+"""Condition keys that identify the principal."""
 
 KEYS = frozenset(
     (
@@ -57,7 +54,7 @@ KEYS = frozenset(
         "s3:requestobjecttagkeys",
     )
 )
-"""The condition keys that this store can tell of a request, in small letters."""
+"""The supported condition keys, in lowercase."""
 
 KEYS_OF_NETWORKS = frozenset(
     (
@@ -66,24 +63,22 @@ KEYS_OF_NETWORKS = frozenset(
         *("s3:dataaccesspointarn", "s3:dataaccesspointaccount"),
     )
 )
-"""Condition keys that name networks, organizations and services of AWS. A condition with one of
-them leaves only clients that the policy names."""
+"""Condition keys for AWS networks, organizations and services. They make a statement non-public."""
 
 ABSENT_KEYS = KEYS_OF_NETWORKS | {
     *("aws:multifactorauthpresent", "aws:multifactorauthage", "aws:tokenissuetime"),
     *("aws:principalservicename", "aws:calledvia", "aws:federatedprovider", "aws:sourceidentity"),
 }
-"""Condition keys for which no request to this store has a value. Many requests to AWS have none
-either."""
+"""Condition keys that are accepted but never have a value, as in many requests to AWS."""
 
 KEYS_OF_TAGS = ("s3:existingobjecttag/", "s3:requestobjecttag/")
-"""Beginnings of condition keys that end in the name of a tag. The name is case-sensitive."""
+"""Prefixes of condition keys that end in a case-sensitive tag name."""
 
 _TAGS_OF_CLIENTS = "aws:principaltag/"
-"""Beginning of condition keys for tags of clients, which have none here."""
+"""Prefix of the condition keys for principal tags, which are always absent."""
 
 WIDE_BITS = {4: 8, 6: 32}
-"""A network with a shorter prefix than this is so large that it counts as public, as on AWS."""
+"""By IP version: CIDR blocks with a shorter prefix count as public, as on AWS."""
 
 
 class PolicyError(CallersFault):
@@ -94,24 +89,21 @@ class PolicyError(CallersFault):
 
 @attrs.frozen
 class Condition:
-    """A condition of a statement."""
-
     key: str
     wanted: tuple[str, ...]
-    """Values of the policy, of which one must fit."""
+    """The values listed in the policy. Any one may match."""
 
     test: Test
     is_negated: bool = False
-    """True if none of the values may fit, as for `StringNotEquals`."""
+    """True for negated operators, such as `StringNotEquals`."""
 
     holds_without: bool = False
-    """True if the condition holds for a request that has no such value."""
+    """The result if the request has no value for the condition key."""
 
     of_many: Literal["any", "all"] = "any"
-    """If the request has several values, tells if any or all of them must fit."""
+    """ForAnyValue or ForAllValues, for multivalued condition keys."""
 
     def holds(self, values: Values) -> bool:
-        """Return True if a request with these values meets the condition."""
         found = list(values(self.key))
         if not found:
             return self.holds_without
@@ -122,10 +114,7 @@ class Condition:
         return all(fit) if self.of_many == "all" else any(fit)
 
     def _fits(self, wanted: str, value: str, values: Values) -> bool:
-        """Return True if a value of the request fits one of the policy, which may have variables.
-
-        Nothing fits a variable without a value.
-        """
+        """Compare a request value with a policy value. An unresolved variable never matches."""
         if not has_variables(wanted):
             return self.test(wanted, value)
         if self.test is matches_pattern:
@@ -135,7 +124,7 @@ class Condition:
 
     @property
     def names_clients(self) -> bool:
-        """Return True if the condition leaves only clients that the policy names."""
+        """True if the condition restricts access to fixed principals or networks."""
         if self.is_negated or self.holds_without:
             return False
         if self.test is _is_in_network:
@@ -147,10 +136,7 @@ class Condition:
 
 
 def parse_conditions(found: Any, *, with_variables: bool = True) -> tuple[Condition, ...]:
-    """Return the conditions of a statement. Raise `PolicyError` if one is not supported.
-
-    `with_variables` is as for `read_text`.
-    """
+    """Parse a Condition element. Raise `PolicyError` if any part is unsupported."""
     if not isinstance(found, dict):
         raise PolicyError("The Condition must be a JSON object.")
     conditions = []
@@ -187,7 +173,7 @@ def _condition(operator: str, key: str, wanted: tuple[str, ...]) -> Condition:
 
 
 def _presence(key: str, wanted: tuple[str, ...]) -> Condition:
-    """Return the condition that a request has a value, or that it has none."""
+    """Build a `Null` condition, which tests whether a condition key is absent."""
     if len(wanted) != 1 or wanted[0].lower() not in ("true", "false"):
         raise PolicyError("The condition Null needs the value true or false.")
     must_lack = wanted[0].lower() == "true"
@@ -195,7 +181,7 @@ def _presence(key: str, wanted: tuple[str, ...]) -> Condition:
 
 
 def read_key(text: str) -> str:
-    """Return a condition key in the form in which it is looked up."""
+    """Normalize a condition key. Raise `PolicyError` if it is unsupported."""
     low = text.lower()
     for beginning in KEYS_OF_TAGS:
         if low.startswith(beginning) and len(low) > len(beginning):
@@ -208,7 +194,7 @@ def read_key(text: str) -> str:
 
 
 def _as_texts(value: Any) -> Any:
-    """Return a value of JSON, or a list of them, with numbers and truth values as texts."""
+    """Convert JSON numbers and booleans to strings, also inside a list."""
     return [_as_text(item) for item in value] if isinstance(value, list) else _as_text(value)
 
 
@@ -219,7 +205,7 @@ def _as_text(value: Any) -> Any:
 
 
 def read_texts(value: Any, name: str) -> list[str]:
-    """Return the texts of an element that has one text, or a list of them."""
+    """Parse a policy element that is a string or a list of strings."""
     items = value if isinstance(value, list) else [value]
     if not items or not all(isinstance(item, str) for item in items):
         raise PolicyError(f"The {name} must be a string or a list of strings.")
@@ -227,10 +213,9 @@ def read_texts(value: Any, name: str) -> list[str]:
 
 
 def read_text(text: str, *, with_variables: bool) -> str:
-    """Return a text of a policy in the form in which it is compared with requests.
+    """Normalize the variables in a policy string, or escape them unless `with_variables`.
 
-    In a policy of the first version (`with_variables` is False), variables mean only themselves.
-    Raise `PolicyError` if a variable is not supported.
+    Raise `PolicyError` for an unsupported variable.
     """
     if not has_variables(text):
         return text
@@ -247,7 +232,7 @@ def _equals_in_any_case(wanted: str, value: str) -> bool:
 
 
 def _matches_arn(wanted: str, value: str) -> bool:
-    """Return True if each part of an ARN fits the same part of a pattern. Colons end the parts."""
+    """Match an ARN against a pattern, one colon-separated component at a time."""
     patterns, parts = wanted.split(":", 5), value.split(":", 5)
     return len(patterns) == len(parts) and all(map(matches_pattern, patterns, parts))
 
@@ -271,7 +256,7 @@ def _is_wide(network: IPv4Network | IPv6Network) -> bool:
 
 
 def read_seconds(text: str) -> float:
-    """Return a time in seconds since the epoch. Raise `ValueError` if it is none."""
+    """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
     moment = datetime.fromisoformat(text)
@@ -320,7 +305,7 @@ OPERATORS: dict[str, tuple[Test, Callable[[str], bool]]] = {
         for name, compare in COMPARISONS.items()
     },
 }
-"""For each operator its test, and a check of the values in the policy."""
+"""Maps each condition operator to its comparison and its validator for policy values."""
 
 NEGATED = frozenset(
     (

@@ -1,11 +1,7 @@
-"""Policies of upload forms: what a form may send, signed by the access key that made it.
+"""S3 POST policies, which restrict what a signed browser form may upload.
 
-    {"expiration": "2027-01-31T12:00:00Z",
-     "conditions": [{"bucket": "album"}, ["starts-with", "$key", "2027/"],
-                    ["content-length-range", 0, 1048576]]}
-
-Each field of the form needs a condition. The source is "Creating a POST policy" in the AWS
-documentation. The errors say what AWS says, because people look these sentences up.
+Every form field needs a condition. See "Creating a POST policy" in the AWS documentation. Error
+messages match AWS's, because users search for them.
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ _ESCAPE = re.compile(r"\\.", re.DOTALL)
 
 
 class BadFormPolicy(CallersFault):
-    """A policy of a form that is malformed."""
+    """The POST policy is malformed."""
 
     code = "bad_form_policy"
 
@@ -41,19 +37,15 @@ class BadFormPolicy(CallersFault):
 
 @attrs.frozen
 class FormPolicy:
-    """The policy of an upload form."""
-
     expires: float
-    """Time at which the form ends, in seconds since the epoch."""
+    """Expiry time, in seconds since the epoch."""
 
     conditions: tuple[Any, ...]
-    """The conditions as the policy has them."""
 
     def check(self, fields: Mapping[str, str], now: float) -> None:
-        """Raise `AccessDenied` unless the policy allows a form with these fields.
+        """Raise `AccessDenied` unless the policy allows these form fields at Unix time `now`.
 
-        `fields` also has the bucket. Its names are in small letters. `now` is in seconds since the
-        epoch.
+        `fields` has lowercase names, and includes `bucket`.
         """
         if now > self.expires:
             raise _refusal("Policy expired.")
@@ -66,14 +58,14 @@ class FormPolicy:
                 raise _refusal(f"Extra input fields: {name}")
 
     def size_range(self) -> tuple[int, int | None]:
-        """Return the least and the greatest size of the file in bytes, None if there is none."""
+        """Return the minimum and maximum file size in bytes. None means no maximum."""
         ranges = [c for c in self.conditions if _is_range(c)]
         least = max((int(c[1]) for c in ranges), default=0)
         return least, min((int(c[2]) for c in ranges), default=None)
 
 
 def decode_policy(text: str) -> FormPolicy:
-    """Return the policy that a form has in base64. Raise `BadFormPolicy` if it is malformed."""
+    """Decode a base64 POST policy. Raise `BadFormPolicy` if it is malformed."""
     try:
         found = json.loads(_ESCAPE.sub(_unescape, base64.b64decode(text).decode()))
     except (binascii.Error, ValueError, RecursionError):
@@ -95,7 +87,7 @@ def decode_policy(text: str) -> FormPolicy:
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    """Return an escape that only these policies have in the form that JSON has."""
+    """Convert an escape sequence specific to POST policies into JSON."""
     return {"\\$": "$", "\\v": "\\u000b"}.get(escape[0], escape[0])
 
 
@@ -114,7 +106,7 @@ def _check_form(condition: Any) -> None:
 
 def _moment(text: Any) -> float:
     try:
-        # Python also reads a space in the place of the T, which ISO 8601 does not allow.
+        # Python accepts a space instead of the T, but ISO 8601 does not.
         moment = datetime.fromisoformat("" if " " in text else text)
     except (TypeError, ValueError):
         raise BadFormPolicy(f"Invalid 'expiration' value: '{text}'") from None
@@ -122,13 +114,13 @@ def _moment(text: Any) -> float:
 
 
 def _field_of(condition: Any) -> str:
-    """Return the name of the field that a condition is about, in small letters."""
+    """Return the lowercase name of the form field that a condition tests."""
     name = next(iter(condition)) if isinstance(condition, dict) else str(condition[1])
     return name.lower().removeprefix("$")
 
 
 def _holds(condition: Any, fields: Mapping[str, str]) -> bool:
-    """Return True if a condition holds, or is about the size, which is not known yet."""
+    """Evaluate a condition. Size conditions pass here, and are enforced while streaming."""
     value = fields.get(_field_of(condition), "")
     if isinstance(condition, dict):
         return bool(value == next(iter(condition.values())))
@@ -141,13 +133,13 @@ def _holds(condition: Any, fields: Mapping[str, str]) -> bool:
         return value == wanted
     if str(operator).lower() != "starts-with":
         return False
-    # A browser may offer several types, of which each must fit.
+    # Content-Type may be a list, and every item must match.
     parts = value.split(",") if name.lower() == "$content-type" else [value]
     return all(part.strip().startswith(wanted) for part in parts)
 
 
 def _is_range(condition: Any) -> bool:
-    """Return True if a condition limits the size of the file. Its limits may also be texts."""
+    """Return True for a content-length-range condition. Its bounds may be strings."""
     return (
         isinstance(condition, list)
         and str(condition[0]).lower() == "content-length-range"

@@ -1,8 +1,6 @@
-"""The actions that S3 knows, by the names that bucket policies use.
+"""S3 policy actions, with the grant and the ACL permission that allow each.
 
-For each action, the table says which right of an access key allows it, and which permission of an
-access control list (ACL) does. The source is "Mapping of ACL permissions and access policy
-permissions" in the AWS documentation.
+See "Mapping of ACL permissions and access policy permissions" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -15,32 +13,30 @@ if TYPE_CHECKING:  # The CLI parses policies, and should not load the kernel.
     from dynamo.features.access.rules.access_table import Action
 
 Permission = Literal["READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL"]
-"""The rights that an ACL grants. `FULL_CONTROL` is all the others together."""
+"""ACL permissions. `FULL_CONTROL` includes all others."""
 
 PERMISSIONS: tuple[Permission, ...] = get_args(Permission)
 
 
 @attrs.frozen
 class S3Action:
-    """The ways in which a client can be allowed an action. Any one is enough."""
+    """The grant and the ACL permission for an S3 action. Either one is sufficient."""
 
     need: Action
-    """The right in the bucket, given to an access key."""
+    """The action class that a grant must cover."""
 
     kind: Literal["bucket", "object", "write"] = "bucket"
-    """`bucket` is an action on the bucket itself. `object` is one on a stored object, whose own ACL
-    counts. `write` is one on a key whose stored object does not matter, so the bucket's ACL counts.
-    """
+    """The action's target: the `bucket`, an existing `object` (its own ACL applies), or an object
+    key to `write` (the bucket ACL applies)."""
 
     permission: Permission | None = None
-    """The permission of the ACL."""
 
     alias: str = ""
-    """The name in bucket policies, if S3 has no name of its own for this action."""
+    """The action to check in policies instead, if S3 defines none with this name."""
 
     replaces: bool = False
-    """True if the action replaces or deletes the object that has the key. The bucket's ACL allows
-    this only if there is no such object, or if the client owns it."""
+    """True for overwrites and deletes. A bucket ACL allows them only on the client's own
+    objects."""
 
 
 _READ = S3Action("read", "object", "READ")
@@ -111,7 +107,7 @@ ACTIONS: dict[str, S3Action] = {
         _CONFIGURE,
     ),
 }
-"""The actions that some operation of this store asks for, without the prefix `s3:`."""
+"""The supported actions, without the `s3:` prefix."""
 
 ACCOUNT_ACTIONS = ("CreateBucket", "ListAllMyBuckets")
 """Actions that only an identity policy can name."""
@@ -123,7 +119,7 @@ NOT_OFFERED = frozenset(
         *("ReplicateTags", "ObjectOwnerOverrideToBucketOwner"),
     )
 )
-"""Actions of operations that this store refuses. A policy may name them, to no effect."""
+"""Actions of unsupported operations. Policies may list them, with no effect."""
 
 OF_VERSIONS = {
     "GetObject": "GetObjectVersion",
@@ -135,4 +131,4 @@ OF_VERSIONS = {
     "DeleteObjectTagging": "DeleteObjectVersionTagging",
     "DeleteObject": "DeleteObjectVersion",
 }
-"""The action that a request needs instead if it names a version."""
+"""Maps an action to the one required when the request has a version ID."""

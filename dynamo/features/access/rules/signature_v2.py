@@ -1,7 +1,7 @@
-"""AWS Signature Version 2, in the `Authorization` header or in the query of a link.
+"""AWS Signature Version 2, in the `Authorization` header or a presigned URL.
 
-boto3 still makes such links for eight regions, such as us-east-1, and some older clients sign
-headers so. The source is "Signing and authenticating REST requests" in the AWS documentation.
+boto3 still presigns with it in eight regions, including us-east-1, and some older clients sign
+headers with it. See "Signing and authenticating REST requests" in the AWS documentation.
 """
 
 from __future__ import annotations
@@ -40,30 +40,27 @@ _SIGNED = frozenset(
 
 @attrs.frozen
 class OldSignature:
-    """A signature of version 2, as the client sent it."""
-
     key_id: str
     date: bytes
-    """The value of the Date header. In a link, the time at which the link ends."""
+    """The Date header, or the Expires parameter of a presigned URL."""
 
     value: bytes
     is_link: bool = False
     version = "AWS"
     made: float | None = None
-    """Time at which the signature was made, in seconds since the epoch, None if it does not say."""
+    """Signing time in seconds since the epoch, or None if unknown."""
 
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
-        """Return True if `secret` makes this signature for the request."""
         made = (sign_old(secret, text) for text in self._texts(line))
         return any(hmac.compare_digest(each, self.value) for each in made)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
-        """Return what a client has to sign for the request, by the name that AWS has for it."""
+        """Return the expected StringToSign, for error responses."""
         return {"StringToSign": next(self._texts(line))}
 
     def _texts(self, line: RequestLine) -> Iterator[bytes]:
         """Yield each "string to sign" that a client may have used."""
-        # A link has the headers that were signed in its query. The client need not send them.
+        # A presigned URL may carry its signed headers in the query instead.
         fields = {**signed_in_query(line.query), **line.fields} if self.is_link else line.fields
         amz = b"".join(
             name + b":" + b" ".join(fields[name].split()) + b"\n"
@@ -79,23 +76,19 @@ class OldSignature:
         query = b"&".join(n if v is None else n + b"=" + v for n, v in parts)
         about = (fields.get(b"content-md5", b""), fields.get(b"content-type", b""))
         path = line.host_bucket + line.path
-        # botocore signs a slash behind the name of a bucket that it does not send.
+        # botocore signs a trailing slash after the bucket name, but does not send it.
         for end in (b"", b"/") if path.count(b"/") == 1 else (b"",):
             resource = path + end + (b"?" + query if query else b"")
             yield b"\n".join((line.method, *about, self.date, amz + resource))
 
 
 def sign_old(secret: str, text: bytes) -> bytes:
-    """Return the signature of a text, in base64."""
+    """Return the base64 HMAC-SHA1 signature of `text`."""
     return base64.b64encode(hmac.digest(secret.encode(), text, "sha1"))
 
 
 def read_old_signature(line: RequestLine, now: float) -> OldSignature | None:
-    """Return the signature of a request, or None if the request has none of this version.
-
-    `now` is in seconds since the epoch. Raise `AccessDenied` if the signature is malformed or too
-    old.
-    """
+    """Parse a request's SigV2 signature, if any. Raise `AccessDenied` if malformed or expired."""
     scheme, _, given = line.fields.get(b"authorization", b"").partition(b" ")
     if scheme == b"AWS":
         if b"Signature=" in line.query:
@@ -108,10 +101,7 @@ def read_old_signature(line: RequestLine, now: float) -> OldSignature | None:
 
 
 def require_covered(query: bytes, operations: Iterable[str]) -> None:
-    """Refuse a link whose query chooses an operation that its signature does not cover.
-
-    Whoever has a link could add such a parameter. `operations` are those that the query has.
-    """
+    """Reject a SigV2 presigned URL with an unsigned subresource, which anyone could have added."""
     uncovered = sorted(name for name in operations if name.encode() not in _SIGNED)
     if uncovered and _is_link(query):
         raise AccessDenied(

@@ -1,8 +1,6 @@
-"""AWS Signature Version 4, with which a client proves that it has a key's secret.
+"""AWS Signature Version 4, in the `Authorization` header or a presigned URL.
 
-The signature is an HMAC over the request's method, path, query, some headers, and the hash of its
-body. It travels in the `Authorization` header, or in the query of a presigned link. The source is
-"Signature Version 4 signing process" in the AWS documentation, with the rules for S3: the path is
+See "Signature Version 4 signing process" in the AWS documentation. S3's rules apply: the path is
 encoded once and is not normalized.
 """
 
@@ -28,16 +26,13 @@ from dynamo.text.keys import LINK_S_MAX, decode_credential
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
 UNSIGNED = b"UNSIGNED-PAYLOAD"
-"""Stands for the hash of a body that is not signed."""
 
 EMPTY = hashlib.sha256().hexdigest().encode()
-"""Hash of an empty body."""
 
 CLOCK_S = 15 * 60
-"""Clocks of client and node may differ by this many seconds."""
+"""Maximum clock skew between client and node."""
 
 Fields = Mapping[bytes, bytes]
-"""Header values by lower-case name."""
 
 _HEADER = re.compile(
     rb"AWS4-HMAC-SHA256\s+Credential=([^,]*[^,\s])\s*,\s*SignedHeaders=([^,\s]+)\s*,"
@@ -48,7 +43,7 @@ _MOVED = re.compile(
     rb"content-(?:md5|type)|x-amz-(?!algorithm|checksum-|content-sha256|credential|date|expires"
     rb"|sdk-|security-token|signature|signedheaders|user-agent).+"
 )
-"""Matches the names of headers that a link may have in its query."""
+"""Matches the headers that a presigned URL may carry as query parameters."""
 
 _LINK = itemgetter(
     b"X-Amz-Algorithm",
@@ -57,7 +52,7 @@ _LINK = itemgetter(
     b"X-Amz-SignedHeaders",
     b"X-Amz-Signature",
 )
-"""Returns the parameters that each link must have."""
+"""Extracts the required parameters of a presigned URL."""
 
 _RESERVED = re.compile(rb"[^A-Za-z0-9_.~-]")
 """Matches a byte that is escaped in a signed query."""
@@ -75,54 +70,47 @@ class RequestLine(msgspec.Struct, frozen=True):
 
     fields: Fields
     host_bucket: bytes = b""
-    """A slash and the bucket's name, if the Host header names the bucket instead of the path."""
+    """`/BUCKET` for a virtual-hosted-style request, otherwise empty."""
 
 
 class ClientSignature(msgspec.Struct, frozen=True):
-    """The signature of a request, as the client sent it."""
-
     key_id: str
     time: bytes
     """Time of the signature, such as b"20261219T153700Z"."""
 
     scope: bytes
-    """Day, region, service and a fixed word, such as b"20261219/us-east-1/s3/aws4_request"."""
+    """The credential scope, such as b"20261219/us-east-1/s3/aws4_request"."""
 
     signed_headers: tuple[bytes, ...]
     value: bytes
-    """The signature itself, 64 hexadecimal digits."""
 
     payload: bytes
-    """Hash of the body in hexadecimal digits, or a word such as `UNSIGNED`."""
+    """The body's SHA-256 in hex, or a marker such as `UNSIGNED`."""
 
     is_link: bool = False
-    """True if the signature is in the query."""
+    """True for a presigned URL."""
 
     version: ClassVar[str] = ALGORITHM.decode()
 
     @property
     def made(self) -> float:
-        """Return the time of the signature in seconds since the epoch."""
         return _seconds(self.time)
 
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
-        """Return True if `secret` makes this signature for the request."""
         key = signing_key(secret, self.scope)
         if hmac.compare_digest(sign(key, self._text(line.path, line)), self.value):
             return True
-        # Some clients escape other characters in the path that they sign than in the one that they
-        # send. Both name the same file.
+        # Some clients percent-encode the signed path differently from the path they send.
         return hmac.compare_digest(sign(key, self._text(_encode_once(line.path), line)), self.value)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
-        """Return what a client has to sign for the request, by the names that AWS has for it."""
+        """Return the expected StringToSign and CanonicalRequest, for error responses."""
         return {
             "StringToSign": self._text(line.path, line),
             "CanonicalRequest": self._canonical_request(line.path, line),
         }
 
     def _text(self, path: bytes, line: RequestLine) -> bytes:
-        """Return the "string to sign"."""
         digest = hashlib.sha256(self._canonical_request(path, line)).hexdigest().encode()
         return b"\n".join((ALGORITHM, self.time, self.scope, digest))
 
@@ -140,10 +128,9 @@ class ClientSignature(msgspec.Struct, frozen=True):
 
 @attrs.define
 class FrameSigner:
-    """Checks the signatures of a body that is sent in signed frames.
+    """Verifies the chained chunk signatures of an aws-chunked body.
 
-    Each signature covers the one before. The source is "Signature calculation: transferring a
-    payload in multiple chunks" in the AWS documentation.
+    See "Signature calculation: transferring a payload in multiple chunks" in the AWS documentation.
     """
 
     key: bytes
@@ -152,7 +139,7 @@ class FrameSigner:
     time: bytes
     scope: bytes
     last: bytes
-    """The signature of the request, and later that of the last frame."""
+    """The previous signature in the chain, initially the request's seed signature."""
 
     def check(self, given: bytes, kind: bytes, digest: bytes) -> None:
         """Raise `AccessDenied` unless `given` signs a frame, or the trailers, with this digest."""
@@ -165,10 +152,9 @@ class FrameSigner:
 
 
 def read_signature(line: RequestLine, now: float) -> ClientSignature | None:
-    """Return the signature of a request, or None if it has none.
+    """Parse a request's SigV4 signature, or return None if it has none.
 
-    `now` is in seconds since the epoch. Raise `AccessDenied` if the signature is malformed, too old
-    or from the future, or if it leaves out a header that it must cover.
+    Raise `AccessDenied` if it is malformed, invalid at Unix time `now`, or omits a required header.
     """
     header = line.fields.get(b"authorization", b"")
     if header.startswith(ALGORITHM):
@@ -234,10 +220,9 @@ def make_link(
     seconds: int,
     parameters: Iterable[tuple[bytes, bytes]] = (),
 ) -> bytes:
-    """Return the query of a link that lets anybody send this one request for some seconds.
+    """Return the query string of a presigned URL that is valid for `seconds`.
 
-    `path` is percent-encoded, and the names and values in `parameters` are not. `host` has the
-    port, as clients will send it.
+    `path` is percent-encoded, but `parameters` are not. `host` includes the port.
     """
     time = _time(now)
     scope = time[:8] + b"/us-east-1/s3/aws4_request"
@@ -266,19 +251,17 @@ def signing_key(secret: str, scope: bytes) -> bytes:
 
 
 def sign(key: bytes, text: bytes) -> bytes:
-    """Return the signature of a text, as hexadecimal digits."""
     signer = _keyed(key).copy()
     signer.update(text)
     return signer.hexdigest().encode()
 
 
-@lru_cache(maxsize=1000)  # To set up an HMAC takes longer than to sign with it.
+@lru_cache(maxsize=1000)  # Initializing an HMAC costs more than signing with it.
 def _keyed(key: bytes) -> hmac.HMAC:
     return hmac.new(key, digestmod="sha256")
 
 
 def read_scope(credential: bytes) -> tuple[str, bytes]:
-    """Return the key's id and the scope."""
     key_id, *scope = credential.rsplit(b"/", 4)  # An id may have slashes.
     if len(scope) != 4 or scope[3] != b"aws4_request":
         raise _bad("The credential of the signature must be ID/DAY/REGION/SERVICE/aws4_request.")
@@ -286,15 +269,14 @@ def read_scope(credential: bytes) -> tuple[str, bytes]:
 
 
 def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
-    """Refuse a signature that does not cover the host or one of the client's `X-Amz-*` headers.
+    """Reject a signature that omits Host or an `X-Amz-*` header, or lists a header twice.
 
-    A header may be named once. With a long one that is named thousands of times, the check of the
-    signature would take minutes.
+    A long header listed thousands of times would take minutes to verify.
     """
     covered = set(signed)
     if len(covered) < len(signed):
         raise _bad("The signature names a header twice.")
-    # A link signs no body, so it cannot cover the hash of one either.
+    # Presigned URLs do not sign the payload hash.
     covered.add(b"x-amz-content-sha256")
     missing = [name for name in fields if name not in covered and name[:6] == b"x-amz-"]
     if b"host" not in covered:
@@ -305,7 +287,7 @@ def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
 
 
 def require_recent(made: float, now: float) -> None:
-    """Refuse a signature in a header whose time differs by more than `CLOCK_S` from `now`."""
+    """Reject a signature whose timestamp exceeds the allowed clock skew."""
     age = now - made
     if abs(age) > CLOCK_S:
         raise AccessDenied(
@@ -316,10 +298,9 @@ def require_recent(made: float, now: float) -> None:
 
 
 def signed_in_query(query: bytes) -> dict[bytes, bytes]:
-    """Return the headers that a link has in its query, by lower-case name.
+    """Return the headers that an SDK moved into a presigned URL's query, by lowercase name.
 
-    Software that makes links moves the headers of the request there, so that the person who uses
-    the link need not send them. A checksum is left out, because it is that of an empty body.
+    Checksums are excluded, because SDKs compute them over an empty body.
     """
     if b"Signature=" not in query:
         return {}
@@ -332,7 +313,7 @@ def _is_moved(name: bytes) -> bool:
 
 
 def _require_day(time: bytes, scope: bytes) -> None:
-    """Refuse a signature whose credential is for another day than its time."""
+    """Reject a signature whose date differs from the date in its credential scope."""
     if scope[:9] != time[:8] + b"/":
         raise _bad("The date of the signature does not match its credential scope.")
 
@@ -351,7 +332,7 @@ def _seconds(time: bytes) -> float:
 
 
 def read_http_date(text: bytes) -> float | None:
-    """Return the date in a header as seconds since the epoch, None if it is none or is earlier."""
+    """Parse an HTTP date into epoch seconds. Return None if it is invalid or before 1970."""
     try:
         moment = parsedate_to_datetime(text.decode("latin-1"))
         moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
@@ -361,18 +342,17 @@ def read_http_date(text: bytes) -> float | None:
 
 
 def _date_header(text: bytes) -> bytes:
-    """Return an HTTP date in the form of `X-Amz-Date`, and any other text as it is."""
+    """Convert an HTTP date to `X-Amz-Date` format. Return other input unchanged."""
     seconds = read_http_date(text)
     return text if seconds is None else _time(seconds)
 
 
 def _time(seconds: float) -> bytes:
-    """Return seconds since the epoch in the form of `X-Amz-Date`."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ").encode()
 
 
 def _canonical_query(query: bytes) -> bytes:
-    """Return the query with its parameters sorted and encoded the same way, without a signature."""
+    """Return the SigV4 canonical query string."""
     pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
     return b"&".join(map(b"=".join, sorted(pairs)))
 
@@ -387,7 +367,7 @@ def _escape(found: re.Match[bytes]) -> bytes:
 
 
 def _encode_once(path: bytes) -> bytes:
-    """Return the path with every character escaped in the usual way. An escaped slash stays so."""
+    """Re-encode a path canonically, preserving escaped slashes."""
     return b"%2F".join(
         quote_from_bytes(unquote_to_bytes(part), safe="/-_.~").encode()
         for part in re.split(rb"%2[Ff]", path)

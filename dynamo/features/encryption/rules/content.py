@@ -1,12 +1,8 @@
-"""Encryption of the contents of files.
+"""Encrypts file contents with AES-256-CTR (NIST SP 800-38A) and a random per-file key.
 
-Each encrypted file has a random *content key*. AES-256 in counter mode (NIST SP 800-38A) encrypts
-the content with it, so the content keeps its length, and any range can be decrypted alone. This
-mode does not notice changed bytes. The store does, because it names chunks by their digest and
-verifies its records.
-
-The content key is stored with the file. It is itself encrypted, under the key of the cluster or
-under one that the client keeps (RFC 3394).
+CTR preserves length and supports range reads. It does not detect modification; chunk digests and
+record checksums do. The content key is stored with the file, wrapped (RFC 3394) under the cluster's
+key or a customer key.
 """
 
 from __future__ import annotations
@@ -22,16 +18,15 @@ from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap
 CONTENT_KEY_BYTES = 32
 NONCE_BYTES = 8
 NO_NONCE = bytes(NONCE_BYTES)
-"""The nonce of a content that is the only one under its key."""
+"""The nonce for single-part files, whose key is used only once."""
 
 _BLOCK = 16
 
 Crypt = Callable[[bytes], bytes]
-"""Encrypts the next bytes of a content, or decrypts them. In counter mode both are the same."""
+"""Encrypts or decrypts the next bytes of a stream. In CTR mode these are the same operation."""
 
 
 def wrap_key(content_key: bytes, wrapping_key: bytes) -> bytes:
-    """Return a content key as it is stored."""
     return aes_key_wrap(wrapping_key, content_key)
 
 
@@ -45,13 +40,13 @@ def unwrap_key(wrapped: bytes, wrapping_key: bytes) -> bytes | None:
 
 @lru_cache(maxsize=4)
 def cluster_wrapping_key(sealing_key: bytes) -> bytes:
-    """Return the key that wraps content keys, made from the cluster's sealing key."""
+    """Derive the key that wraps content keys from the cluster's sealing key."""
     derive = HKDF(hashes.SHA256(), CONTENT_KEY_BYTES, salt=None, info=b"dynamo content keys")
     return derive.derive(sealing_key)
 
 
 def crypt_from(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
-    """Return a function that encrypts or decrypts a content from the byte `offset` on."""
+    """Return a stream cipher positioned at byte `offset`."""
     first = int.from_bytes(nonce + bytes(_BLOCK - NONCE_BYTES), "big") + offset // _BLOCK
     mode = modes.CTR(first.to_bytes(_BLOCK, "big"))
     crypt = Cipher(algorithms.AES(content_key), mode).encryptor().update
@@ -61,22 +56,18 @@ def crypt_from(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
 
 
 class PartsDecryptor:
-    """Decrypts a content whose parts were encrypted each with a nonce of its own.
-
-    `parts` has the size and the nonce of each part. The first byte to decrypt is at `offset`.
-    """
+    """Decrypts a multipart object from byte `offset`. `parts` has each part's size and nonce."""
 
     def __init__(self, content_key: bytes, parts: Iterable[tuple[int, bytes]], offset: int) -> None:
         self._key = content_key
         self._parts = iter(parts)
         self._skip = offset
         self._left = 0
-        """Bytes of the present part that were not decrypted yet."""
+        """Bytes remaining in the current part."""
 
         self._crypt: Crypt = bytes
 
     def __call__(self, data: bytes) -> bytes:
-        """Return the next bytes, decrypted."""
         pieces, at = [], 0
         while at < len(data):
             while not self._left:

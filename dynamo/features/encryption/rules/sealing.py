@@ -1,8 +1,7 @@
-"""Encryption of the secrets of access keys, as they are stored and sent between members.
+"""Envelope encryption for stored credentials.
 
-One random *sealing key* encrypts them all, with ChaCha20-Poly1305 (RFC 8439). The members share it.
-If the cluster has a secret, the sealing key is itself encrypted under it. So when the cluster's
-secret changes, only the sealing key has to be encrypted anew.
+A shared random sealing key encrypts them with ChaCha20-Poly1305 (RFC 8439). The cluster secret, if
+any, wraps the sealing key, so a secret rotation only needs to rewrap that key.
 """
 
 from __future__ import annotations
@@ -17,19 +16,16 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 SEALING_KEY_BYTES = 32
 NONCE_BYTES = 12
 _OPEN, _WRAPPED = b"\x00", b"\x01"
-"""First byte of a stored sealing key: it is not encrypted, or under the cluster's secret."""
+"""First byte of a stored sealing key: plaintext, or wrapped under the cluster secret."""
 
 
 def seal(sealing_key: bytes, key_id: str, secret: str, nonce: bytes) -> bytes:
-    """Return the encrypted secret of the access key `key_id`.
-
-    `nonce` has `NONCE_BYTES` random bytes from the operating system.
-    """
+    """Encrypt a secret, bound to `key_id`. `nonce` must be `NONCE_BYTES` of secure randomness."""
     return nonce + ChaCha20Poly1305(sealing_key).encrypt(nonce, secret.encode(), key_id.encode())
 
 
 def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
-    """Return the secret of the access key `key_id`, or None if it was not sealed for this key."""
+    """Decrypt a secret. Return None if the sealing key or `key_id` does not match."""
     nonce, text = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
     try:
         return ChaCha20Poly1305(sealing_key).decrypt(nonce, text, key_id.encode()).decode()
@@ -38,7 +34,7 @@ def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
 
 
 def wrap(sealing_key: bytes, cluster_secret: str | None, nonce: bytes) -> bytes:
-    """Return the sealing key as it is stored. Without a secret it is not encrypted."""
+    """Encode a sealing key for storage, encrypted if there is a cluster secret."""
     if cluster_secret is None:
         return _OPEN + sealing_key
     sealed = ChaCha20Poly1305(_wrapping_key(cluster_secret)).encrypt(nonce, sealing_key, None)
@@ -46,10 +42,7 @@ def wrap(sealing_key: bytes, cluster_secret: str | None, nonce: bytes) -> bytes:
 
 
 def unwrap(stored: bytes, cluster_secrets: Sequence[str | None]) -> tuple[bytes, str | None] | None:
-    """Return the sealing key, and the secret that it was encrypted with (None if it was not).
-
-    Return None if no secret fits.
-    """
+    """Return the sealing key and the secret that wrapped it (if any), or None if none matches."""
     if stored[:1] == _OPEN and len(stored) == 1 + SEALING_KEY_BYTES:
         return stored[1:], None
     nonce, text = stored[1 : 1 + NONCE_BYTES], stored[1 + NONCE_BYTES :]

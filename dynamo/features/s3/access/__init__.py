@@ -1,1 +1,1 @@
-"""The operations of S3 that say who may do what: ACLs, bucket policies and CORS."""
+"""S3 operations for ACLs, bucket policies and CORS."""

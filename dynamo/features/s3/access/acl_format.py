@@ -1,4 +1,4 @@
-"""Reads and writes access control lists in the forms that S3 clients use: XML and headers."""
+"""Parses and serializes S3 ACLs, as XML and as headers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ CANNED = "x-amz-acl"
 GRANTS: dict[str, Permission] = {
     f"x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS
 }
-"""The headers that grant permissions, and what each grants."""
 
 _URIS = {
     EVERYBODY: "http://acs.amazonaws.com/groups/global/AllUsers",
@@ -38,7 +37,7 @@ _SCHEMA = "http://www.w3.org/2001/XMLSchema-instance"
 
 
 def acl_answer(acl: Acl, users: Users) -> Answer:
-    """Return the response that shows an ACL. Groups come before users."""
+    """Return an AccessControlPolicy response, listing groups before users."""
     grants = "".join(
         element(
             "Grant", None, _grantee(grant.grantee, users), element("Permission", grant.permission)
@@ -60,12 +59,11 @@ def _grantee(name: str, users: Users) -> str:
 
 
 def has_acl_headers(call: S3Call) -> bool:
-    """Return True if the headers of a request ask for an ACL."""
     return call.has_headers((b"x-amz-acl", b"x-amz-grant-"))
 
 
 def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
-    """Return the ACL that the headers of a request ask for, or None if they ask for none."""
+    """Parse `x-amz-acl` or `x-amz-grant-*`. Return None if neither is present."""
     canned = call.header(CANNED)
     named = [(call.header(name), permission) for name, permission in GRANTS.items()]
     grants = [(text, permission) for text, permission in named if text is not None]
@@ -89,7 +87,7 @@ def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) ->
 
 
 def _header_grantee(text: str, users: Users) -> str:
-    # No regular expression, because one that allows spaces everywhere can take hours for them.
+    # A regular expression that allows whitespace everywhere could backtrack for hours.
     kind, _, quoted = text.partition("=")
     kind, value = kind.strip().lower(), quoted.strip().removeprefix('"').removesuffix('"')
     if kind not in ("id", "uri", "emailaddress") or '"' in value:
@@ -100,7 +98,7 @@ def _header_grantee(text: str, users: Users) -> str:
 
 
 def acl_of_body(data: bytes, owner: str, users: Users) -> Acl:
-    """Return the ACL that a request has as XML. Raise `S3Error` if it is not valid."""
+    """Parse an AccessControlPolicy document. Raise `S3Error` if it is invalid."""
     root = parse(data, "AccessControlPolicy", error="MalformedACLError")
     listed, named = root.find("AccessControlList"), root.find("Owner")
     if listed is None or named is None:

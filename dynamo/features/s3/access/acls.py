@@ -1,6 +1,6 @@
-"""Access control lists of buckets and objects: reading, replacing, and those of new objects.
+"""S3 operations for bucket and object ACLs, and the ACL headers of uploads.
 
-The ACL of an object is stored with each version, unless the bucket's owner alone has access.
+An object's ACL is stored with each version, unless only the bucket owner has access.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 _OWNERS_ONLY = "bucket-owner-full-control"
-"""The ACL that a request may ask for even if ACLs do not count."""
+"""The only canned ACL accepted when ACLs are disabled."""
 
 operations = Operations()
 
@@ -56,7 +56,7 @@ async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
 
 
 async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
-    """Give the bucket of a call this ACL, if the client and the bucket's settings allow it."""
+    """Set a bucket's ACL, subject to permissions, object ownership and the public access block."""
     call.access.require("PutBucketAcl", call.bucket)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -69,7 +69,7 @@ async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
 
 
 def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[str, str]:
-    """Return the documents that the headers of a new bucket ask for, by name."""
+    """Return the ACL and ownership configuration from the headers of CreateBucket."""
     if call.access.ignores_acl_headers:
         return {}
     found = {}
@@ -96,10 +96,7 @@ async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str
 
 
 def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
-    """Refuse an ACL in a bucket where ACLs do not count.
-
-    Only an ACL is allowed that gives everything to the bucket's owner and nothing to others.
-    """
+    """If ACLs are disabled, reject any ACL other than full control for the bucket owner."""
     canned = call.header(CANNED)
     if not rules.has_acls and not (acl.is_private if canned is None else canned == _OWNERS_ONLY):
         raise S3Error(
@@ -126,7 +123,7 @@ async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket/key?acl", "PutObjectAcl", takes_version=True)
 async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
-    """Replace the ACL of an object. Its owner stays."""
+    """Replace an object's ACL without changing its owner."""
     found, version = await find_allowed(store, call)
     rules, bucket_owner = rules_of(found.bucket), found.bucket.properties.owner
     rights = stored_rights(version)
@@ -140,10 +137,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
 
 
 def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
-    """Return the note with the ACL of an object that is uploaded into a bucket.
-
-    There is none if the object belongs to the owner of the bucket alone.
-    """
+    """Return the ACL attribute for an upload. Empty if only the bucket owner has access."""
     owner = call.access.owner_of_upload(call.bucket, call.key)
     if owner is None and (not has_acl_headers(call) or call.access.ignores_acl_headers):
         return {}
@@ -162,12 +156,12 @@ def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
 
 
 def require_on_upload(call: S3Call, action: str) -> None:
-    """Raise `AccessDenied` unless the client may do `action` with an object that it uploads now."""
+    """Raise `AccessDenied` unless the client may perform `action` on the object being uploaded."""
     access = call.access
     is_own = access.owner_of_upload(call.bucket, call.key) is not None
     access.require(action, call.bucket, call.key, StoredRights(None, {}, is_own))
 
 
 def _encoded(acl: Acl, bucket_owner: str) -> str:
-    """Return the text to store, "" if the bucket's owner alone has access."""
+    """Encode an ACL for storage, as "" if only the bucket owner has access."""
     return "" if acl.is_private and acl.owner == bucket_owner else encode_acl(acl)

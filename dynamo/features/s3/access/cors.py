@@ -1,8 +1,4 @@
-"""Access by web pages of other sites: the rules of a bucket, and what browsers ask first.
-
-A browser shows a response to a page only if the headers allow it. Before a request that could
-change something, it asks with an OPTIONS request (preflight).
-"""
+"""S3 CORS: the `?cors` operations, preflight requests and response headers."""
 
 from __future__ import annotations
 
@@ -33,7 +29,7 @@ operations = Operations()
 
 
 async def preflight(store: S3Store, call: S3Call) -> Answer:
-    """Tell a browser if a page of another site may send a request."""
+    """Handle a CORS preflight (OPTIONS) request."""
     origin, method = call.header("origin"), call.header("access-control-request-method")
     if origin is None:
         raise _incomplete("The Origin header is missing.")
@@ -42,7 +38,7 @@ async def preflight(store: S3Store, call: S3Call) -> Answer:
     asked = call.header("access-control-request-headers") or ""
     headers = [name.strip() for name in asked.split(",") if name.strip()]
     if len(headers) > FIELDS_MAX:
-        # To compare thousands of names with the patterns of the rules would take seconds.
+        # Matching thousands of header names against the rules would take seconds.
         raise _forbidden(f"A request has at most {FIELDS_MAX} headers.")
     rules = await _rules(store, call)
     if not rules:
@@ -57,10 +53,10 @@ async def preflight(store: S3Store, call: S3Call) -> Answer:
 
 
 async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
-    """Let the browser show the response to the page that asks, if a rule of the bucket allows it.
+    """Add CORS response headers if a bucket rule matches the request.
 
-    If everybody may do everything (`is_open`), refuse changes by other pages. They could reach a
-    node that only the visitor's machine can reach.
+    With open access, also reject other cross-origin writes: a malicious page could otherwise use a
+    visitor's browser to reach a private node.
     """
     request, is_allowed = call.request, False
     origin = call.header("origin")
@@ -69,7 +65,7 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
         rule = find_rule(rules, origin, call.method)
         is_allowed = rule is not None
         if method := call.header("access-control-request-method"):
-            # AWS answers for this method also outside a preflight. No page can send the header.
+            # AWS honours this header outside preflights too. Scripts cannot set it.
             rule = find_rule(rules, origin, method)
         if rule is not None:
             request.more_headers += tuple(_encoded(rule, origin))
@@ -77,7 +73,7 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
         raise S3Error(403, "AccessDenied", "No CORS rule allows this cross-origin request.")
     if is_open and not is_allowed and call.host_bucket and b"x-amz-copy-source" in call.fields:
-        # With a copy, the scripts of this bucket could read all others.
+        # Otherwise scripts hosted in this bucket could read other buckets by copying.
         raise S3Error(403, "AccessDenied", "A web page may only copy if a CORS rule allows it.")
 
 

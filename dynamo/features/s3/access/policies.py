@@ -1,4 +1,4 @@
-"""The settings of a bucket that concern access: its policy, public access block and ownership."""
+"""S3 operations for the bucket policy, public access block and ownership controls."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def get_policy(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?policy", "PutBucketPolicy")
 async def put_policy(store: S3Store, call: S3Call) -> Answer:
-    """Replace the policy of a bucket. A policy that is not fully understood is refused."""
+    """Replace a bucket's policy. Unsupported elements are rejected."""
     call.access.require("PutBucketPolicy", call.bucket)
     try:
         text = decode_text(await read_document(store, call))
@@ -92,7 +92,7 @@ async def delete_policy(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?policyStatus", "GetBucketPolicyStatus")
 async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
-    """Tell if a bucket gives something to everybody, by its policy or in another way."""
+    """Report whether a bucket is public through its policy, ACL or `public` property."""
     call.access.require("GetBucketPolicyStatus", call.bucket)
     bucket = call.known_bucket
     is_public = bucket.properties.public is not None or rules_of(bucket).is_public
@@ -134,7 +134,6 @@ async def delete_block(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?ownershipControls", "GetBucketOwnershipControls")
 async def get_ownership(store: S3Store, call: S3Call) -> Answer:
-    """Return who owns the objects that other users upload into a bucket."""
     text = read_configuration(call, OWNERSHIP)
     if not text:
         raise S3Error(
@@ -146,7 +145,7 @@ async def get_ownership(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?ownershipControls", "PutBucketOwnershipControls")
 async def put_ownership(store: S3Store, call: S3Call) -> Answer:
-    """Choose who owns the objects that other users upload, and if ACLs count."""
+    """Set Object Ownership, which also enables or disables ACLs."""
     root = parse(await read_document(store, call), "OwnershipControls")
     rules = root.findall("Rule")
     if len(rules) != 1:
@@ -177,7 +176,7 @@ def check_ownership(text: str, error: str = "MalformedXML") -> str:
 
 
 def refuse_grants(has_grants: bool) -> None:
-    """Refuse a bucket without ACLs whose own ACL grants something to others."""
+    """Reject BucketOwnerEnforced if the bucket's ACL has grants to others."""
     if has_grants:
         raise S3Error(
             400,

@@ -1,7 +1,4 @@
-"""Users as S3 clients see them, also as the owners of buckets and objects.
-
-Each access key is a user, and its id is the canonical user id.
-"""
+"""Maps access keys to S3 users. A key's ID is its canonical user ID."""
 
 from __future__ import annotations
 
@@ -19,21 +16,20 @@ from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.authors import Author
 
 Users = Mapping[str, StoredKey]
-"""The access keys of the cluster, by id."""
 
 NOBODY = "dynamo"
-"""The id and the name that stand for the owner of a bucket that was made without a key."""
+"""The owner ID and name reported for buckets created without an access key."""
 
 
 def user_parts(users: Users, key_id: str) -> str:
-    """Return the elements that describe a user."""
+    """Return a user's ID and DisplayName elements."""
     known = users.get(key_id)
     name = known.name if known is not None and known.name else key_id or NOBODY
     return element("ID", key_id or NOBODY) + element("DisplayName", name)
 
 
 def author_element(author: Author) -> str:
-    """Return the element that names the author of a delete marker as its owner."""
+    """Return the Owner element of a delete marker, which identifies its author."""
     name = author.name or author.key or author.kind
     return element("Owner", None, element("ID", author.key or NOBODY), element("DisplayName", name))
 
@@ -48,7 +44,7 @@ def find_user(users: Users, user_id: str) -> str:
 
 
 def find_by_email(users: Users, email: str) -> str:
-    """Return the access key that has an e-mail address. Raise `S3Error` unless there is one."""
+    """Return the key ID with this email address. Raise `S3Error` unless exactly one matches."""
     found = [key_id for key_id, user in users.items() if user.email.lower() == email.lower()]
     if not email or not found:
         raise S3Error(
@@ -64,11 +60,11 @@ def find_by_email(users: Users, email: str) -> str:
 
 
 OwnerOf = Callable[[Documents], str]
-"""Returns the element that names the owner of an object with these notes."""
+"""Builds an object's Owner element from its mutable metadata."""
 
 
 def owners_in(store: S3Store, bucket: Bucket, name: str = "Owner") -> OwnerOf:
-    """Return the function that names the owners of a bucket's objects in elements called `name`."""
+    """Return a function that renders each object's owner as the XML element `name`."""
     usual = element(name, None, user_parts(store.users, bucket.properties.owner))
     if not rules_of(bucket).has_acls:
         return lambda _: usual
@@ -83,10 +79,7 @@ def owners_in(store: S3Store, bucket: Bucket, name: str = "Owner") -> OwnerOf:
 
 
 def require_owner(call: S3Call, bucket: Bucket, header: str) -> None:
-    """Raise `S3Error` if a header names another owner than the bucket has.
-
-    Clients send it so that they never write into a bucket of the same name that somebody else made.
-    """
+    """Raise `S3Error` if an expected-bucket-owner header does not match the bucket's owner."""
     expected = call.header(header)
     if expected is not None and expected != (bucket.properties.owner or NOBODY):
         raise S3Error(403, "AccessDenied", "The bucket does not belong to the expected owner.")

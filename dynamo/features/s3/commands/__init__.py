@@ -1,1 +1,1 @@
-"""The verb `dynamo connect`."""
+"""The subcommand `dynamo connect`."""

@@ -1,7 +1,4 @@
-"""The settings with which S3 clients find a cluster: a ready text for each client.
-
-The tests in `tests/clients` run the clients with these texts, but not mc.
-"""
+"""Configuration templates for S3 clients. `tests/clients` exercises all but mc's."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from string import Template
 from urllib.parse import urlsplit
 
 REGION = "us-east-1"
-"""The region that clients have to name. The store has no others."""
+"""The store's only region."""
 
 KEY_ID, SECRET = "YOUR-KEY-ID", "YOUR-SECRET"
 """Placeholders for the access key."""
@@ -187,11 +184,7 @@ files = S3FileSystem(
 )
 """,
 }
-"""The text for each client, by the name that `dynamo connect` takes.
-
-In a text, `$url` is the address of the S3 API, and `$scheme`, `$address`, `$host` and `$port` are
-parts of it. `$secure` is true if it begins with https.
-"""
+"""Templates by client name. `settings_for` defines their variables."""
 
 CA_VARIABLES = {
     **dict.fromkeys(S3_CLIENTS, "SSL_CERT_FILE"),
@@ -199,4 +192,4 @@ CA_VARIABLES = {
     **dict.fromkeys(("aws-js", "minio-js"), "NODE_EXTRA_CA_CERTS"),
     "curl": "CURL_CA_BUNDLE",
 }
-"""The variable from which each client reads the certificates that it trusts."""
+"""The environment variable that sets each client's CA bundle."""

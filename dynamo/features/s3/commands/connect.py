@@ -1,4 +1,4 @@
-"""The verb `dynamo connect`."""
+"""The subcommand `dynamo connect`, which prints S3 client configuration."""
 
 from __future__ import annotations
 
@@ -62,14 +62,14 @@ def command(session: Session, client: str, s3: str | None) -> None:
 
 
 def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
-    """Return the S3 address of a node, and the answer that has it."""
+    """Discover an S3 endpoint. Return the node's response and the address."""
     try:
         answer = client.cluster()
         return answer, _s3_address(answer.json())
     except Failure as failure:
         if failure.exit_code != NOT_ALLOWED:
             raise
-        # With an access key, the node that was asked still tells its own address.
+        # Without the admin token, `/v1/access` still reports this node's endpoint.
         answer = client.ask("GET", "/v1/access")
         found = answer.json()
         if found["client"] == "nobody":
@@ -80,7 +80,7 @@ def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
 
 
 def _s3_address(cluster: Mapping[str, Any]) -> str:
-    """Return the S3 address of the node that was asked, or of another member that is up."""
+    """Return the S3 endpoint of the queried node, or else of another live member."""
     serving = [
         member
         for member in cluster["members"]

@@ -18,11 +18,11 @@ from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.redundancy.service import Redundancy
 
 REUSE_S = 1.0
-"""Seconds for which a result is reused. Anybody may ask, and a survey queries every member."""
+"""Cache lifetime of a result. Health checks are anonymous, and each survey queries every member."""
 
 
 class HealthVerdict(NamedTuple):
-    """What the cluster can do for S3 clients, in every partition of every bucket."""
+    """Read and write availability across all partitions and buckets."""
 
     can_read: bool = False
     can_write: bool = False

@@ -31,8 +31,6 @@ _NO_ADMIN_API = (
 
 @attrs.frozen
 class MinioRoutes:
-    """MinIO's own paths on the S3 port."""
-
     coordinator: Coordinator
     self_check: SelfCheck
     health: ClusterHealth

@@ -117,7 +117,6 @@ _DOCUMENTS = (
     },
 )
 SCHEMAS = {next(iter(schema)): schema for schema in _DOCUMENTS}
-"""The schemas by root element."""
 
 
 def check_document(root: Element, code: str) -> None:

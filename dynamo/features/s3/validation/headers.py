@@ -101,7 +101,7 @@ def _find_suspects(operation: str, is_read: bool, sent: tuple[bytes, ...]) -> tu
 
 
 def _is_default(name: str, value: str) -> bool:
-    """Return True if a value asks for what happens without the header."""
+    """Return True if a header's value requests the default behaviour."""
     if name == "content-range":
         found = _RANGE_FROM_START.fullmatch(value)
         return found is not None and int(found[1]) + 1 == int(found[2])

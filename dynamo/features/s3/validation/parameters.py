@@ -56,8 +56,8 @@ def check_parameters(call: S3Call, operation: str, sub_resources: Collection[str
 
 def _is_accepted(call: S3Call, operation: str, name: str, value: str) -> bool:
     if not is_harmless(name):
-        # It has the name of a header. A presigned URL has turned those into headers, except for
-        # the ones that describe its signature or the empty body with which it was signed.
+        # Header-like parameters of a presigned URL have already become headers, except those that
+        # describe the signature or the empty body that was signed.
         is_signing = name.startswith(("x-amz-checksum-", "x-amz-content-sha256", "x-amz-date"))
         return is_signing or name.encode() in call.fields
     if _HARMLESS.fullmatch(name) or name.encode() in STORED.keys() & call.fields.keys():

@@ -1,1 +1,1 @@
-"""The rules of buckets with versioning, without I/O."""
+"""Version ordering and history, without I/O."""

@@ -1,10 +1,8 @@
-"""Files in buckets with versioning, which keep every version until a client deletes it.
+"""Orders the versions of a file.
 
-Each version is a record of its own (`dynamo.kernel.model.formats.versions`). While a delete marker
-is the newest version, the file counts as deleted.
-
-No record says which version is the current one. It is the newest, always. So each write stores
-exactly one record: concurrent writes make two versions, and a crash leaves nothing half done.
+Each version is a separate record (`dynamo.kernel.model.formats.versions`). There is no pointer to
+the current version: it is always the newest. A write therefore stores exactly one record, so
+concurrent writes create two versions and a crash leaves no partial state.
 """
 
 from __future__ import annotations
@@ -34,21 +32,20 @@ Versioning = Literal["", "Enabled", "Suspended"]
 
 
 SALT_MAX = (1 << 32) - 1
-"""The salt of an id that sorts behind all others with the same stamp."""
+"""The salt that makes a version ID sort last among those with the same timestamp."""
 
 PLACE = "::place"
-"""Metadata of a version `null` that was stored again with a higher stamp. It has that stamp and the
-version's place in its file's history. So it says nothing about a copy, which has another stamp."""
+"""Metadata that preserves a null version's position when it is rewritten with a higher timestamp.
+It holds both values, so it has no effect on a copy with a different timestamp."""
 
 _MARK = VERSION_MARK.decode()
 _PLACE = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")
 
 
 def versioning_of(properties: BucketProperties) -> Versioning:
-    """Return the state of a bucket's versioning.
+    """Return a bucket's versioning state.
 
-    If objects can be locked, versioning is enabled, although a client may have suspended it at the
-    moment when another one allowed locks. Otherwise a write could replace a locked version.
+    Object lock overrides a concurrent suspension; otherwise a write could replace a locked version.
     """
     text = properties.document(VERSIONING) if properties.documents else ""
     if text in ("", "Enabled"):
@@ -57,10 +54,10 @@ def versioning_of(properties: BucketProperties) -> Versioning:
 
 
 def latest_null(properties: BucketProperties) -> int:
-    """Return a stamp that no version `null` in a bucket exceeds.
+    """Return an upper bound on the timestamps of a bucket's null versions.
 
-    If nobody can read this version of a file, other versions may still be known to be newer. Only
-    if versioning is enabled, nobody writes the version `null` any more.
+    None are written once versioning is enabled. The bound lets reads order other versions ahead of
+    an unreadable null version.
     """
     for document in properties.documents:
         if document.name == VERSIONING and document.text == "Enabled":
@@ -69,13 +66,12 @@ def latest_null(properties: BucketProperties) -> int:
 
 
 def null_place(null: Version, latest_null: int) -> int:
-    """Return the place of a version `null` in its file's history, the latest possible one if nobody
-    can read the version."""
+    """Return a null version's ordering timestamp, or the upper bound if it is unreadable."""
     return _place(null.meta, null.stamp) if null.is_readable else latest_null
 
 
 def with_place_kept(meta: dict[str, str], stamp: int, raised: int) -> dict[str, str]:
-    """Return the metadata with which a version `null` keeps its place if its stamp is `raised`."""
+    """Return metadata that preserves a null version's position when its timestamp is raised."""
     return meta if raised == stamp else {**meta, PLACE: f"{raised} {_place(meta, stamp)}"}
 
 
@@ -85,10 +81,10 @@ def _place(meta: dict[str, str], stamp: int) -> int:
 
 
 def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
-    """Return the id of a version that follows `base` directly, before all plain writes to come.
+    """Return a version ID that directly follows `base`, before any later unconditional write.
 
-    It consists of the next lower id of a plain version, and the inverted ballot of the conditional
-    write. Without a `ballot`, it also lies before all conditional writes to come.
+    It is the next lower ordinary ID plus the conditional write's inverted ballot. Without a
+    `ballot`, it also precedes all later conditional writes.
     """
     plain = make_id(0 if base is None else base.stamp, SALT_MAX)
     if base is not None and base.id != NULL:
@@ -101,21 +97,17 @@ def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
 
 
 def make_delete_marker(write: bytes) -> Version:
-    """Return the draft of a delete marker. `write` is the id of the client's request."""
+    """Build a delete marker for the request with the write ID `write`."""
     return make_draft(write=write, size=0, etag="", meta={DELETE_MARKER: ""})
 
 
 @attrs.frozen
 class FileVersion:
-    """A version of a file."""
-
     key: str
-    """The file's name."""
 
     id: str
     stamp: int
-    """The place of the version in the file's history. That of a conditional write is its base's,
-    so this is not the time of the write."""
+    """The ordering timestamp. A conditional write inherits it from its base version."""
 
     version: Version
     is_latest: bool
@@ -126,10 +118,9 @@ class FileVersion:
 
 
 class VersionOrder:
-    """Puts the versions of files in order: by name, and the newest first in each file.
+    """Turns records in key order into versions ordered by name, then newest first.
 
-    It gets the records of a bucket in the order of their keys. The record of a file comes before
-    those of its other versions, so the version `null` waits here for its place.
+    A file's null version arrives first, so it is buffered until its position is reached.
     """
 
     def __init__(
@@ -140,22 +131,21 @@ class VersionOrder:
         is_latest: bool = True,
         latest_null: int = 0,
     ) -> None:
-        """To begin in the middle of a file, name its `key`.
+        """Pass `key` and its pending `null` version to resume in the middle of a file.
 
-        `null` is then the file's version `null`, if it is still to come. `is_latest` tells if no
-        newer version was left out. `latest_null` is the place of a version `null` that nobody can
-        read.
+        `is_latest` is False if newer versions were skipped. `latest_null` is the position assumed
+        for an unreadable null version.
         """
         self._key, self._null, self._is_latest = key, null, is_latest
         self._latest_null = latest_null
 
     @property
     def null(self) -> Version | None:
-        """Return the version `null` that waits for its place, or None."""
+        """The buffered null version, if any."""
         return self._null
 
     def add(self, record_key: str, record: Record) -> list[FileVersion]:
-        """Take the next record. Return the versions whose place is known now."""
+        """Consume a record, and return the versions whose position is now known."""
         key, _, rest = record_key.partition("\0")
         found = self.finish() if key != self._key else []
         if key != self._key:
@@ -164,7 +154,7 @@ class VersionOrder:
         if not rest:
             self._null = version
         elif not rest.startswith(_MARK):
-            found += self.finish()  # Other companions come after all versions.
+            found += self.finish()  # Other co-located records sort after all versions.
         elif version is not None:
             version_id = rest[1:]
             stamp = stamp_of(version_id)
@@ -174,7 +164,7 @@ class VersionOrder:
         return found
 
     def finish(self) -> list[FileVersion]:
-        """Return the version that still waits, if any, because no newer one of its file follows."""
+        """Flush the buffered null version, if any."""
         null, self._null = self._null, None
         if null is None:
             return []
@@ -182,7 +172,7 @@ class VersionOrder:
         return [FileVersion(self._key, NULL, place, null, self._take_latest())]
 
     def skip(self, group: str) -> None:
-        """Forget what waits of a file whose name, with a NUL behind it, begins with `group`."""
+        """Drop the buffered null version if its NUL-terminated key starts with `group`."""
         if f"{self._key}\0".startswith(group):
             self._null = None
 

@@ -1,1 +1,1 @@
-"""The format of zip files, and the names in them. Nothing here does I/O."""
+"""The zip format and safe entry names, without I/O."""

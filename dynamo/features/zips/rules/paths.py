@@ -1,8 +1,7 @@
-"""Paths in a zip file that stay inside its folder when they are unpacked, on any system.
+"""Maps object keys to zip paths that cannot escape the extraction directory on any OS.
 
-A key is any text. So a part of it that is no plain name of a file gets another name, which ends in
-a hash of the real one: `..` becomes `__~5ec1f7e7`. No table of the names so far is needed to keep
-them apart.
+An unsafe path component is renamed with a hash suffix: `..` becomes `__~5ec1f7e7`. The hash avoids
+collisions without tracking earlier names.
 """
 
 from __future__ import annotations
@@ -11,12 +10,12 @@ import hashlib
 import re
 
 NAME_BYTES_MAX = 255
-"""The longest name that common file systems take."""
+"""The file name limit of common file systems."""
 
 _STEM_BYTES = 200
 _FORBIDDEN = re.compile(
-    r"[\\\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"  # Windows' slash, and hidden characters
-    r"|(?<=\A[A-Za-z]):"  # a drive
+    r"[\\\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"  # Backslash, control and bidi characters
+    r"|(?<=\A[A-Za-z]):"  # Windows drive letter
 )
 _ONLY_DOTS = re.compile(r"[. ]*")
 _DEVICE = re.compile(r"(?i)\A(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])(?= *([.:]|\Z))")
@@ -25,10 +24,7 @@ _CHANGED = re.compile(r"~[0-9a-f]{8}(\.[A-Za-z0-9]{1,10})?\Z")
 
 
 def safe_name(name: str, clash: str = "") -> str:
-    """Return the name on a disk for one part of a key.
-
-    If another entry has this name, `clash` is any text that tells the two apart.
-    """
+    """Return a safe file name for a key component. A non-empty `clash` forces a distinct name."""
     plain = "_" * len(name) or "_" if _ONLY_DOTS.fullmatch(name) else _FORBIDDEN.sub("_", name)
     plain = _DEVICE.sub(r"_\1", plain)
     is_short = len(name.encode()) <= NAME_BYTES_MAX
@@ -41,16 +37,17 @@ def safe_name(name: str, clash: str = "") -> str:
 
 
 class ZipPaths:
-    """Gives each key its path. The keys must come in their order."""
+    """Assigns zip paths to keys, which must arrive in sorted order."""
 
     def __init__(self) -> None:
         self._files: list[str] = []
-        """The earlier keys with which the last one begins. A disk has no folder of their names."""
+        """Earlier keys that are prefixes of the last one. A directory must not reuse their
+        names."""
 
     def path_of(self, key: str, *, is_empty: bool, sibling: str = "") -> str:
-        """Return the path for a key. An empty file whose key ends in a slash stands for a folder.
+        """Return a key's zip path. An empty file with a trailing slash becomes a directory.
 
-        `sibling` is the id of a concurrent version, unless that is the newest one.
+        `sibling` is the sibling's ID, or "" for the newest.
         """
         self._files = [*(file for file in self._files if key.startswith(file) and file != key), key]
         *folders, name = key.split("/")

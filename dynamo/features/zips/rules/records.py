@@ -1,11 +1,11 @@
-"""The records of a zip file that is written from its beginning to its end (PKWARE's APPNOTE.TXT).
+"""Encodes a zip archive as a stream (PKWARE's APPNOTE.TXT).
 
     for each entry:   `header()`, `pack(piece)` for each piece, `trailer()`
     then:             `directory_record()` of each entry, and `end_of_directory`
 
-Nothing is compressed. The contents lie in the stored blocks of deflate (RFC 1951 §3.2.4) all the
-same: their CRC comes behind them, and programs that unpack a stream then need the blocks to find
-their end. Zip64 is used only where a number needs it, because old programs do not know it.
+Data is uncompressed but framed in deflate stored blocks (RFC 1951 §3.2.4). The CRC follows the
+data, so streaming readers need that framing to find its end. Zip64 is used only where required,
+because old tools lack it.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ import attrs
 _MAX_16, _MAX_32 = 0xFFFF, 0xFFFFFFFF
 _END_MARK = b"PK\5\6"
 _END_MARKS_CUT_MAX = 16
-"""End marks in one piece that `pack` cuts. Each costs time and five bytes."""
+"""Maximum end-of-archive signatures split per piece. Each costs time and five bytes."""
 
 _PLAIN, _ZIP64 = 20, 45
-"""The versions of the format that a reader needs."""
+"""Values of the "version needed to extract" field."""
 
 _MADE_ON_UNIX = 3 << 8 | _ZIP64
 _HAS_TRAILER, _UTF8 = 1 << 3, 1 << 11
@@ -31,7 +31,7 @@ _STORED, _DEFLATED = 0, 8
 _FILE_MODE, _FOLDER_MODE = 0o100644 << 16, 0o40755 << 16 | 0x10
 _EMPTY_BLOCK, _LAST_BLOCK = b"\0\0\0\xff\xff", b"\1\0\0\xff\xff"
 _FIRST_S, _LAST_S = 315_532_800, 2**32 - 1
-"""The times that both fields of an entry can hold: from 1980 to 2106."""
+"""The range that fits both DOS and Unix timestamps: 1980 to 2106."""
 
 
 @attrs.define(eq=False)
@@ -42,16 +42,16 @@ class ZipEntry:
     size: int
     modified_s: int
     offset: int
-    """The place of its header in the zip file."""
+    """Offset of the local file header in the archive."""
 
     read: int = 0
-    """The bytes that `pack` has got."""
+    """Bytes passed to `pack` so far."""
 
     _packed: int = 0
     _crc: int = 0
 
     def header(self) -> bytes:
-        """Return the record before the content."""
+        """Return the local file header."""
         name, is_large = self.path.encode(), self._is_large
         extra = self._extra([0, 0] if is_large else [])
         unknown = _MAX_32 if is_large else 0
@@ -59,7 +59,7 @@ class ZipEntry:
         return b"PK\3\4" + self._description() + sizes + name + extra
 
     def pack(self, piece: bytes) -> bytes:
-        """Return the next piece of the content in blocks."""
+        """Frame the next piece of content as deflate stored blocks."""
         blocks: list[bytes] = []
         for part in _cut_end_marks(piece):
             for at in range(0, len(part), _MAX_16):
@@ -74,7 +74,7 @@ class ZipEntry:
         return packed
 
     def trailer(self) -> bytes:
-        """Return the end of the content, and the record behind it."""
+        """Return the final deflate block and the data descriptor."""
         if self._is_folder:
             return b""
         self._packed += len(_LAST_BLOCK)
@@ -82,7 +82,7 @@ class ZipEntry:
         return _LAST_BLOCK + b"PK\7\x08" + struct.pack(numbers, self._crc, self._packed, self.size)
 
     def directory_record(self) -> bytes:
-        """Return the record for the directory at the end of the zip file."""
+        """Return the entry's central directory record."""
         name, numbers = self.path.encode(), [self.size, self._packed, self.offset]
         extra = self._extra(numbers if self._needs_zip64 else [])
         size, packed, offset = [_MAX_32] * 3 if self._needs_zip64 else numbers
@@ -106,7 +106,7 @@ class ZipEntry:
 
     @property
     def _is_large(self) -> bool:
-        """True if the content may take 4 GiB, together with the heads of its blocks."""
+        """True if the content plus block headers may reach 4 GiB."""
         return self.size + self.size // 256 >= _MAX_32
 
     @property
@@ -118,7 +118,7 @@ class ZipEntry:
         return min(max(self.modified_s, _FIRST_S), _LAST_S)
 
     def _description(self) -> bytes:
-        """Return the fields that the header and the directory's record share."""
+        """Return the fields shared by the local header and the central directory record."""
         at = datetime.fromtimestamp(self._seconds, UTC)
         time = at.hour << 11 | at.minute << 5 | at.second // 2
         date = (at.year - 1980) << 9 | at.month << 5 | at.day
@@ -128,13 +128,13 @@ class ZipEntry:
         )
 
     def _extra(self, large: list[int]) -> bytes:
-        """Return the extra fields: these numbers of Zip64, and the time with a known zone."""
+        """Return the Zip64 and extended timestamp extra fields."""
         zip64 = struct.pack(f"<2H{len(large)}Q", 1, 8 * len(large), *large) if large else b""
         return zip64 + struct.pack("<2sHBI", b"UT", 5, 1, self._seconds)
 
 
 def end_of_directory(entries: int, start: int, size: int) -> bytes:
-    """Return the last records of a zip file, whose directory has `size` bytes from `start` on."""
+    """Return the end-of-central-directory records, for a directory of `size` bytes at `start`."""
     short = [min(entries, _MAX_16)] * 2 + [min(size, _MAX_32), min(start, _MAX_32)]
     end = _END_MARK + struct.pack("<4x2H2I2x", *short)
     if entries < _MAX_16 and start + size < _MAX_32:
@@ -144,10 +144,10 @@ def end_of_directory(entries: int, start: int, size: int) -> bytes:
 
 
 def _cut_end_marks(piece: bytes) -> Iterator[bytes]:
-    """Yield a piece in parts that end in the middle of each mark for the end of a zip file.
+    """Split data in the middle of each end-of-central-directory signature.
 
-    Programs search a zip file for this mark from behind. If a download broke off behind a stored
-    zip file, such as a `.docx`, they would open that one and report no error.
+    Readers search backwards for it. In a truncated download they could otherwise find an embedded
+    archive, such as a `.docx`, and open that without an error.
     """
     start = 0
     for _ in range(_END_MARKS_CUT_MAX):
