@@ -351,7 +351,7 @@ async def test_a_peer_that_gives_no_complete_response_is_unreachable(
     assert caught.value.sent is True
     assert pair.heard == [False]
     if says is None:
-        assert "said nothing for 2.5 s" in caught.value.detail
+        assert "did not respond within 2.5 s" in caught.value.detail
 
 
 @pytest.mark.parametrize(

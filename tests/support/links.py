@@ -174,7 +174,7 @@ class FarPeer:
         lost = cluster.rng.random() < link.drop / 2
         lost_back = cluster.rng.random() < link.drop / 2
         silence = here.reactor.callLater(
-            timeout, give, PeerUnreachable(self.name, f"said nothing for {timeout:g} s")
+            timeout, give, PeerUnreachable(self.name, f"did not respond within {timeout:g} s")
         )
         slower = link.chunk_delay if isinstance(what, tuple) else 0.0
         here.reactor.callLater(cluster.draw_delay(link) + slower, arrive)

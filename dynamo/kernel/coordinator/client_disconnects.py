@@ -40,7 +40,7 @@ def require_recent_read(
 
     def has_left() -> bool:
         if clock.seconds() > until:
-            raise NotReady("The file may have changed since this node has read it. Try again.")
+            raise NotReady("The file may have changed since this node read it. Try again.")
         return client_left()
 
     return has_left

@@ -148,5 +148,5 @@ class CoordinatorSeams:
 def offered(feature: T | None, name: str) -> T:
     """Return `feature`, or raise `NotOffered` if the node was built without it."""
     if feature is None:
-        raise NotOffered(f"This request needs {name}, and this node was built without that.")
+        raise NotOffered(f"This request needs {name}, which this node was built without.")
     return feature

@@ -51,9 +51,9 @@ class MajorityInquiry(Inquiry[Any]):
             await self.start(left_s)
         if self.is_enough():
             return
-        why = self.missing_answers() or "the time is over"
+        why = self.missing_answers() or "the request timed out"
         if operation == "write" and any(isinstance(e, StorageFull) for e in self.errors.values()):
-            raise StorageFull(f"Too few nodes have room for this write ({why}).")
+            raise StorageFull(f"Too few nodes have enough free space for this write ({why}).")
         raise QuorumNotMet(operation, *self._quorum.shortfall(self._known.union(self.answers)), why)
 
     def ask(self, name: str, asked: Deferred[Any]) -> None:

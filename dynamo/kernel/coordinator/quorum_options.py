@@ -107,7 +107,7 @@ def _check(options: RequestOptions, n: int | None) -> None:
     """Raise `BadRequest` if the requested R or W exceeds N."""
     for name, asked in (("r", options.r), ("w", options.w)):
         if n is not None and isinstance(asked, int) and asked > n:
-            detail = f"{name} is {asked}, but there are {n} copies. Use at most {n}, or a larger n."
+            detail = f"{name} is {asked}, but there are {n} replicas. Use at most {n}, or raise n."
             raise BadRequest("bad_parameter", detail)
 
 

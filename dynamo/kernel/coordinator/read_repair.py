@@ -64,9 +64,7 @@ class ReadRepair:
         view = self.replication.view
         sent = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
         sent.addCallbacks(self._mended, self._failed)
-        sent.addErrback(
-            lambda f: log.failure("A bug in this program stopped a read repair", failure=f)
-        )
+        sent.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
         sent.addBoth(lambda _: self.replication.in_flight.leave(since))
 
     def _mended(self, _: None) -> None:

@@ -396,8 +396,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
 
 def _not_loaded(failure: Failure) -> None:
     log.failure(
-        "A bug in this program stopped the read of this node's own copy. The read may fail with a "
-        "time-out",
+        "Internal error while reading the local replica. The request may time out",
         failure=failure,
     )
 

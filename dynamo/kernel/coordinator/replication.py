@@ -236,7 +236,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
     def _refused_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
         """Fail the write because a replica reports that the bucket has been deleted."""
-        why = "the bucket was deleted, and possibly made again"
+        why = "the bucket was deleted, and possibly recreated"
         for ring in rings:
             ring.tally.add_fault(target.name, why)
         if self.answered.called:
@@ -368,7 +368,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
     def _error_of(self, tally: WriteTally) -> DynamoError:
         """Return the client's error for a ring that missed its write quorum."""
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
-            return StorageFull(f"Too few nodes have room for this write ({tally.fault_summary()}).")
+            return StorageFull(
+                f"Too few nodes have enough free space for this write ({tally.fault_summary()})."
+            )
         return QuorumNotMet("write", len(tally.acks), tally.needed, tally.fault_summary())
 
 

@@ -123,7 +123,9 @@ class WriteCoordinator:
         except OtherTryStored:
             found = await self.retries.look(order, preference)
             if not found.record.has_write(order.write):
-                raise NotReady("Another try of this request is being stored. Try again.") from None
+                raise NotReady(
+                    "An earlier attempt of this request is in progress. Retry."
+                ) from None
             return await self.retries.earlier_answer(order, preference, since, found)
         finally:
             self._writes -= 1
@@ -334,7 +336,7 @@ class WriteCoordinator:
         error = inquiry.error or refusal
         if isinstance(error, StorageFull | Overloaded):
             raise error
-        raise QuorumNotMet("write", 0, quorum.w, str(error or "no node answered"))
+        raise QuorumNotMet("write", 0, quorum.w, str(error or "no node responded"))
 
     async def reserve(self, op: Reserve) -> ReserveReply:
         """Handle `Reserve`: issue a dot for a version that the coordinator will replicate.
@@ -358,9 +360,7 @@ class WriteCoordinator:
         try:
             return reserve()
         except Disowned as error:
-            log.error(
-                "{why} To keep dots unique, this node uses a new actor name from now on.", why=error
-            )
+            log.error("{why} To keep dots unique, this node switches to a new actor id.", why=error)
         except Overloaded:
             # Some reserved dots may never be used. A new actor id releases them all.
             if self.replication.clock.seconds() < self._renewed_at + RENEWAL_S:
@@ -442,8 +442,8 @@ def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str)
     """Build the write's result, and log a warning if the file is accumulating siblings."""
     if len(record.versions) == VERSIONS_NOTED and order.draft is not None:
         log.warn(
-            "The file {key} has {count} concurrent versions. At {limit}, writes that add another "
-            "are refused. To avoid that, clients must send the context of their last read",
+            "The file {key} has {count} siblings. At {limit}, writes that add another "
+            "are rejected. To avoid that, clients must send the context of their last read",
             key=repr(order.key[:80]),
             count=VERSIONS_NOTED,
             limit=VERSIONS_MAX,

@@ -180,7 +180,7 @@ class PeerApi:
         if origin is not None and self._me.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         if any(kind.is_fenced for kind in kinds) and not self._fences.allows(origin):
-            return "The sender abandoned this request long ago."
+            return "The request is stale: its sender has already abandoned it."
         mine, min_layout = self._me.layout.version, self._me.min_layout
         theirs = origin.layout if origin is not None else 0
         if not are_compatible(mine, theirs, min_layout) and any(k.needs_same_ring for k in kinds):
@@ -189,7 +189,7 @@ class PeerApi:
 
     def _stranger(self) -> Answer:
         """Return a 401 response with this node's time, so a peer with clock skew can sign again."""
-        detail = "This node answers only requests signed with its cluster's secret."
+        detail = "This node accepts only requests signed with its cluster's secret."
         now = b"%.3f" % self._wall_clock()
         challenge = (b"WWW-Authenticate", HEADER)
         content = {"error": "unauthorized", "detail": detail}
@@ -241,4 +241,4 @@ def _bytes_of(name: str) -> bytes:
     try:
         return bytes.fromhex(name)
     except ValueError:
-        raise Corrupt("Chunks and uploads are named by hexadecimal digits.") from None
+        raise Corrupt("Chunk digests and upload ids must be hexadecimal.") from None

@@ -248,7 +248,7 @@ class BatchQueue:
         if len(replies) != len(batch):
             raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
         if replies[0] == AGAIN:  # No progress, so retrying could loop forever.
-            raise PeerBroke(self.peer, "answered no request of a batch")
+            raise PeerBroke(self.peer, "deferred every request of a batch")
         for (done, op), reply in zip(batch.items(), replies, strict=True):
             if done.called:
                 continue

@@ -97,7 +97,7 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
     where = (
         f"cluster.tls.cert: {files[1]}"
         if own
-        else "cluster.tls.ca: The certificate that is made from the cluster's secret"
+        else "cluster.tls.ca: The certificate derived from the cluster secret"
     )
     store = context.get_cert_store()
     assert store is not None
@@ -109,11 +109,11 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
         ).verify_certificate()
     except crypto.X509StoreContextError as error:
         if error.errors[0] in _WRONG_TIME:
-            why = "It has ended or not begun, or its authority has. Check the clock, or renew it."
+            why = "It or its CA has expired or is not yet valid. Check the clock, or renew it."
         elif own and error.errors[0] not in _UNSIGNED:
-            why = f"OpenSSL says: {error.errors[2]}."
+            why = f"OpenSSL reports: {error.errors[2]}."
         elif own:
-            why = "No authority in that file has signed it. Add the one that has."
+            why = "No CA in that file has signed it. Add the issuing CA."
         else:
             why = "Add the content of secrets/members.pem to that file."
         raise BadCertificate(f"{where} is not valid under {files[0]}. {why}") from None
@@ -124,7 +124,7 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
         )
     if not _is_for_both_sides(certificate):
         raise BadCertificate(
-            f"{where} is not for both sides of a connection. Allow serverAuth and clientAuth."
+            f"{where} cannot be used for mutual TLS. Allow serverAuth and clientAuth."
         )
     return context, certificate.not_valid_after_utc.timestamp(), authorities
 

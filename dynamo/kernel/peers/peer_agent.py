@@ -200,7 +200,7 @@ class PeerConnection(Protocol):
             self._break(error)
             return
         if self._size > ANSWER_BYTES_MAX:
-            self._break(PeerBroke(self._peer.host.decode(), "sent an answer that is too large"))
+            self._break(PeerBroke(self._peer.host.decode(), "sent a response that is too large"))
         elif self._is_complete:
             self._finish()
 

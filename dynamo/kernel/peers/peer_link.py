@@ -76,7 +76,9 @@ class PeerLink:
             except Exception as error:
                 if timer is not None and not timer.active():
                     self._me.report_request(self.name, False)
-                    raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
+                    raise PeerUnreachable(
+                        self.name, f"did not respond within {timeout:g} s"
+                    ) from error
                 if timer is not None:
                     timer.cancel()
                 raise self._report_fault(error, self._clock.seconds() - began) from error

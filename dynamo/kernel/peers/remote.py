@@ -80,11 +80,11 @@ class RemoteReplica:
         """Emulate or fail a request that the peer's release would reject along with its batch."""
         substitute = self._client.messages.substitutes.get(type(op))
         if substitute is None:
-            return fail(PeerRefused(self.name, "runs an older release, which cannot do this"))
+            return fail(PeerRefused(self.name, "runs an older release, which lacks this operation"))
         return substitute(self, op)
 
     def give_up(self) -> None:
-        error = PeerUnreachable(self.name, "went away", sent=False)
+        error = PeerUnreachable(self.name, "is down", sent=False)
         for queue in list(self._queues.values()):
             queue.fail_waiting(error)
         self._link.give_up()
@@ -141,7 +141,9 @@ class RemoteReplica:
         if code == 400 and b"other_cluster" in data:
             raise PeerBroke(self.name or self.address, "belongs to another cluster.name")
         if code != 200:
-            raise PeerBroke(self.name or self.address, f"answered {code} to a list of members")
+            raise PeerBroke(
+                self.name or self.address, f"returned HTTP {code} for a member list exchange"
+            )
         return data
 
     async def _send_batch(self, ops: Sequence[AnyRequest]) -> Sequence[PeerReply]:
@@ -158,10 +160,10 @@ class RemoteReplica:
             half = len(ops) // 2
             return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
         if code in REFUSALS:
-            why = f"answered {code} to an operation of {len(body)} bytes"
+            why = f"returned HTTP {code} for an operation of {len(body)} bytes"
             return [ErrorReply(PeerRefused.code, why)]
         if code != 200:
-            raise PeerBroke(self.name, f"answered {code} to a batch")
+            raise PeerBroke(self.name, f"returned HTTP {code} for a batch")
         origin, replies = self._client.messages.replies.open(data)
         if origin is not None:
             self._me.note_origin(origin)
@@ -201,7 +203,7 @@ class RemoteReplica:
         if refusal.error == MissingChunks.code:
             return MissingChunks((digest,))
         if refusal.error not in (Corrupt.code, StorageFault.code):
-            return PeerBroke(self.name, f"answered {code} to a request for a chunk")
+            return PeerBroke(self.name, f"returned HTTP {code} for a chunk read")
         is_exact = self._protocol.version_of(self.name) >= REDUNDANCY_REPORTS
         kind = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
         return kind(f"{self.name}: {refusal.detail}")
@@ -219,4 +221,4 @@ class RemoteReplica:
         if code == 507:
             raise StorageFull(f"The disk of {self.name} is full.")
         if code != 200:
-            raise PeerBroke(self.name, f"answered {code} to a chunk")
+            raise PeerBroke(self.name, f"returned HTTP {code} for a chunk write")

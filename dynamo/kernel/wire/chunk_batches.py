@@ -54,7 +54,7 @@ async def read_head(body: ByteSource) -> list[ListedChunk]:
     if len(sizes) > CHUNKS_MAX or not all(0 <= size <= CHUNK_BYTES_MAX for size in sizes):
         raise BadRequest("bad_batch", "The batch has too many chunks, or one that is too large.")
     if body.length != _LENGTH_BYTES + length + sum(sizes):
-        raise BadRequest("bad_batch", "The body does not have the length of its chunks.")
+        raise BadRequest("bad_batch", "The body length does not match the listed chunk sizes.")
     return chunks
 
 
@@ -70,5 +70,5 @@ def decode_statuses(peer: str, answer: bytes, count: int) -> list[int]:
     except msgspec.DecodeError:
         statuses = []
     if len(statuses) != count:
-        raise PeerBroke(peer, "did not answer for each chunk of a batch")
+        raise PeerBroke(peer, "did not return a status for each chunk of a batch")
     return statuses

@@ -410,7 +410,7 @@ def test_members_hear_of_new_authorities_but_not_of_a_renewed_certificate(tmp_pa
     ("signed", "why"),
     [
         ({"name": "n2"}, "does not contain the name of this node, 'n1'"),
-        ({"name": "n1", "days": -1}, "It has ended or not begun"),
+        ({"name": "n1", "days": -1}, "has expired or is not yet valid"),
         ({"name": "n1", "uses": BOTH_SIDES[:1]}, "Allow serverAuth and clientAuth"),
     ],
 )

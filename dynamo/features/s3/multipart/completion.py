@@ -236,7 +236,7 @@ def _check_part(
     chosen = upload.chosen_checksum
     if chosen is not None and chosen[1] == "COMPOSITE" and chosen[0] not in asked.checksums:
         raise invalid_request(
-            f"The upload began with the checksum {chosen[0]}, so list it for each part. It is "
+            f"The upload was created with checksum {chosen[0]}, so each part must list it. It is "
             f"missing for part {asked.number}."
         )
     if part.size < PART_BYTES_MIN and not is_last:
@@ -260,13 +260,13 @@ def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) 
     algorithm, kind = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
     asked = call.header("x-amz-checksum-type")
     if asked not in (None, kind):
-        raise invalid_request(f"The upload began with the checksum type {kind}, not {asked}.")
+        raise invalid_request(f"The upload was created with checksum type {kind}, not {asked}.")
     made = joint_checksum(algorithm, kind, [(part.checksum, part.size) for part in parts])
     for name, value in claimed_checksums(call.fields).items():
         if name != algorithm:
             raise invalid_request(f"The upload has the checksum {algorithm}, not {name}.")
         if value.partition("-")[0] != made.partition("-")[0]:
-            raise S3Error(400, "BadDigest", f"The {name.upper()} is not that of the object.")
+            raise S3Error(400, "BadDigest", f"The {name.upper()} does not match the object.")
     return algorithm, made
 
 

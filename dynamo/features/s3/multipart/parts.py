@@ -129,13 +129,13 @@ def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes 
     customer_key = read_customer_key(call)
     if (customer_key is not None) != (key_kind(upload.version) == "customer"):
         raise invalid_request(
-            "Send a customer key with each part if the upload began with one, and else with none."
+            "A part must have an SSE-C key if, and only if, its upload was created with one."
         )
     if customer_key is not None:
         try:
             store.encryption.content_key(upload.version, customer_key)
         except CallersFault:
-            raise invalid_request("The upload began with another customer key.") from None
+            raise invalid_request("The upload was created with a different SSE-C key.") from None
     return customer_key
 
 
@@ -145,7 +145,7 @@ def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
     for algorithm in claimed_checksums(call.fields):
         if chosen is not None and algorithm != chosen[0]:
             raise invalid_request(
-                f"The upload began with the checksum {chosen[0]}, but the part has {algorithm}."
+                f"The upload was created with checksum {chosen[0]}, but the part has {algorithm}."
             )
 
 
@@ -159,7 +159,7 @@ def _source_range(call: S3Call, size: int) -> tuple[int, int]:
     if first > last:
         raise invalid_argument("x-amz-copy-source-range must have the form bytes=FIRST-LAST.")
     if first >= size:
-        raise invalid_request(f"The range lies outside the source, which has {size} bytes.")
+        raise invalid_request(f"The range is outside the source, which has {size} bytes.")
     if last >= size:
         raise S3Error(
             400, "InvalidRange", f"The range ends outside the source, which has {size} bytes."

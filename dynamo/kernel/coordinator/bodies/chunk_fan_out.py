@@ -329,7 +329,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
             return
         why = fault_clause(self._faults)
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
-            raise StorageFull(f"Too few nodes have room ({why}).")
+            raise StorageFull(f"Too few nodes have enough free space ({why}).")
         raise QuorumNotMet("write", *self._needed.shortfall(self._active.keys()), why)
 
     def _renew(self) -> None:
