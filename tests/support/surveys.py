@@ -9,7 +9,7 @@ from dynamo.kernel.wire.redundancy_messages import MemberReport
 def survey_of(ring, down=(), copies=3, reported=None, **more):
     """Return a survey in which members report nothing wrong, except for the `reported` fields."""
     boots = {member.name: "boot" for member in ring.members if member.name not in down}
-    usual = {"boot": "boot", "ring": ring.version, "inspected": boots}
+    usual = {"boot": "boot", "store_epoch": "boot", "ring": ring.version, "inspected": boots}
     reports = {name: MemberReport(**usual | (reported or {}).get(name, {})) for name in boots}
     return Survey(ring=ring, copy_counts=[copies], reports=reports, down=frozenset(down), **more)
 

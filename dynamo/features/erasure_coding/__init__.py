@@ -20,6 +20,8 @@ format of fragments (`dynamo.kernel.model.formats.fragments`).
     repair                 the task that rebuilds lost fragments
     rebalance              the task that checks local fragments, and hands over misplaced ones
     garbage_collection     the task that frees the fragments of replaced and deleted files
-    scanner                the base of the first three tasks
+    scanner                the base of the first three tasks, with its `work_queue`
+    store_epochs           detects members that may have lost fragments
+    checkpoint             carries the tasks' state across a clean restart
     rules/                 schemes, placement, parity, forecasts and problems, without I/O
 """

@@ -10,6 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.features.erasure_coding.messages import (
+    Content,
     FindChunks,
     FoundReply,
     FragmentsReply,
@@ -78,6 +79,11 @@ class ChunkLookup:
         rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
         sound = [row for row in list(rows) if fragment_rows.read_sound_row(view, row) is not None]
         return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, sound)))
+
+
+def find_rows(view: View, content: Content) -> list[bytes]:
+    """Return the row keys of a content's local fragments."""
+    return list(fragment_rows.rows_under(view, fragment_rows.prefix_of(*content)))
 
 
 def _parts_of(view: View, bucket_id: bytes, key: bytes, corrupt: list[bytes]) -> Iterator[Fragment]:

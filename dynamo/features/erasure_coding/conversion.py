@@ -18,6 +18,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import (
     PAGE_ROWS,
+    SavedScan,
     Scan,
     ScanningTask,
     read_page,
@@ -49,6 +50,9 @@ class Conversion(ScanningTask):
     _counted: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
     """Partial totals of the scans in progress."""
 
+    _is_freeing: bool = attrs.field(default=False, init=False)
+    """True while a commit may have freed replicas that `totals` still counts as waiting."""
+
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Update the totals for a committed record, and schedule its versions for encoding."""
         scan, after = self.scans.get(plan.bucket_id), large_versions(key, new)
@@ -72,9 +76,8 @@ class Conversion(ScanningTask):
         super().begin_scan(scan)
         self._counted[scan.plan.bucket_id] = Counter()
 
-    def members_changed(self, scan: Scan) -> None:
-        if scan.why:
-            super().members_changed(scan)
+    def save_scans(self) -> dict[bytes, SavedScan]:
+        return {} if self._is_freeing else super().save_scans()
 
     async def scan_page(self, scan: Scan, start: bytes) -> bytes | None:
         records, plan = self.plans.records, scan.plan
@@ -133,9 +136,11 @@ class Conversion(ScanningTask):
         if not self.plans.are_current(plan.bucket_id, plan.terms):
             return {}  # The placement change triggers a scan, which finds them again.
         if kept:
+            self._is_freeing = True
             job = partial(_mark_all, plan.bucket_id, kept)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
                 self.record_changed(plan, key, old, new)
+            self._is_freeing = False
         return {key: worst(each) for key, each in verdicts.items()}
 
     def _schedule(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:

@@ -11,6 +11,7 @@ move to a new bucket of the same name (`dynamo.kernel.repair.isolated_files`).
 
 from __future__ import annotations
 
+from collections.abc import MutableMapping
 from functools import partial
 from itertools import islice
 
@@ -18,6 +19,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, NotReady, Overloaded
+from dynamo.features.erasure_coding.chunk_lookup import find_rows
 from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE
 from dynamo.features.erasure_coding.messages import (
     BucketsFreed,
@@ -59,6 +61,9 @@ class FragmentCollector(Task):
     plans: Plans
     rounds: PurgeRounds
     responder: TombstoneResponder
+    reminders: MutableMapping[Content, None]
+    """`FragmentRebalance.reminders`, which covers a leader that crashes during a round."""
+
     candidates: dict[Content, int] = attrs.field(factory=dict, init=False)
     """Contents that no local version references, each with a sequence number that reveals whether
     it was added again during a round."""
@@ -109,7 +114,11 @@ class FragmentCollector(Task):
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
-        return YesReply()
+        records = self.plans.records
+        rows = await records.preloader.call(
+            lambda: [find_rows(records.engine.view(), each) for each in op.contents]
+        )
+        return YesReply(tuple(map(bool, rows)))
 
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched else REST_S
@@ -177,6 +186,7 @@ class FragmentCollector(Task):
 
     def check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
         """Report which contents no local version references, and start watching their keys."""
+        self.reminders.update(dict.fromkeys(op.contents))
         self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:

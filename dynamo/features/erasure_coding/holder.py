@@ -64,6 +64,9 @@ class _FileState:
     chunks: tuple[bytes, ...] = ()
     """The chunks of the fragment, if it is already stored."""
 
+    checks_files: bool = False
+    """True at the start of a verification, which first checks that all chunk files exist."""
+
     other_rows: list[bytes] = attrs.field(factory=list)
     """The other fragments that this member has of the same content."""
 
@@ -188,7 +191,7 @@ class Holder:
             fragment = fragment_rows.read_sound_row(view, each.row)
             if fragment is not None:
                 each.is_stored, each.chunks = True, fragment.own_chunks
-            if op.frees and records.missing_chunks(each.chunks):
+            if each.checks_files and records.missing_chunks(each.chunks):
                 each.answer, each.why = "no", f"{self.plans.view.name} has lost a chunk."
 
     async def _spare(self, op: KeepFragments, state: _FileState) -> None:
@@ -205,6 +208,7 @@ class Holder:
         if found is None or state.file.is_new_attempt or now > found.asked_at + ABANDONED_S:
             found = _Verification(now)
         self._verifications[state.row], found.asked_at = found, now
+        state.checks_files = not found.chunks
         return found
 
     def _note_built(self, build: Build) -> None:

@@ -57,15 +57,24 @@ class HolderClient:
     )
     """For each file whose last verdict was `later`, the holders that have been asked about it."""
 
+    _rejections: BoundedMap[Hashable, set[str]] = attrs.field(
+        factory=lambda: BoundedMap(ATTEMPTS_MAX)
+    )
+    """The holders that made each file's last attempt fail. A retry queries them first, so that the
+    others do not verify their fragments in vain."""
+
     async def ask(
         self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
     ) -> list[Verdict]:
         """Ask the holders that are up, and return a verdict for each file."""
         holders = [plan.holders(file.key).keys() for file in files]
         away = [self.plans.down(names) for names in holders]
-        first = [(names & self.full).difference(away[at]) for at, names in enumerate(holders)]
         answers: list[dict[Answer, list[str]]] = [{} for _ in files]
         ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
+        first = [
+            (names & self.full.union(self._rejections.pop(ids[at], ()))).difference(away[at])
+            for at, names in enumerate(holders)
+        ]
         begun = {each: self._attempts.pop(each, set()) for each in dict.fromkeys(ids)}
 
         def is_hindered(at: int) -> bool:
@@ -82,6 +91,8 @@ class HolderClient:
                 answers[at].setdefault(answer, []).append(why)
                 if answer != "no":
                     begun[ids[at]].add(name)
+                if frees and answer in ("no", "lost"):
+                    self._rejections.setdefault(ids[at], set()).add(name)
 
         self.share = 1.0
         for turn in (first, [names - {*first[at], *away[at]} for at, names in enumerate(holders)]):

@@ -137,7 +137,10 @@ class YesReply(PeerReply, frozen=True, tag=102):
 
 
 class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
-    """Report the sender's fragments to the primary owner, which purges unreferenced ones."""
+    """Report the sender's fragments to the primary owner, which purges unreferenced ones.
+
+    Since 0.5.0, the reply says of which contents the owner has a fragment itself.
+    """
 
     lane = CHORES
     since = CODED_FILES

@@ -7,22 +7,25 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
+from itertools import compress, islice
 
 import attrs
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
+from dynamo.features.erasure_coding.chunk_lookup import find_rows
 from dynamo.features.erasure_coding.fragment_builder import Build, Builder
 from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
 from dynamo.features.erasure_coding.low_space_conversion import convert
 from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.scanner import BATCH, Scan, ScanningTask, worst
+from dynamo.features.erasure_coding.scanner import Scan, ScanningTask, worst
 from dynamo.features.erasure_coding.usage import UsageMeter
+from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
@@ -38,6 +41,10 @@ REPAIRED_AT_ONCE = 16
 """The limit on chunks that one step reconstructs per fragment."""
 
 LOST_MAX = 10_000
+REMINDERS_MAX = 10_000
+
+MASS_LOSS = 16
+"""After this many lost chunks, the next scan checks that each fragment's chunk files exist."""
 
 
 @attrs.frozen
@@ -69,12 +76,30 @@ class FragmentRebalance(ScanningTask):
     _lost: BoundedMap[bytes, None] = attrs.field(factory=lambda: BoundedMap(LOST_MAX), init=False)
     """Damaged or missing local chunks that no peer could supply."""
 
+    reminders: BoundedMap[Content, None] = attrs.field(
+        factory=lambda: BoundedMap(REMINDERS_MAX), init=False
+    )
+    """Contents to report again after a membership change. A crashed purge leader rediscovers only
+    those of which it has a fragment itself."""
+
+    _suspects: BoundedMap[bytes, None] = attrs.field(
+        factory=lambda: BoundedMap(LOST_MAX), init=False
+    )
+    """The rows whose chunk files are looked up. For all others that is left to the scrub."""
+
+    _losses: Counter[bytes] = attrs.field(factory=Counter, init=False)
+    """The number of chunks lost on this disk since each bucket's last scan began."""
+
+    _is_deep: dict[bytes, bool] = attrs.field(factory=dict, init=False)
+    """Whether each bucket's current scan treats all rows as suspects."""
+
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.builder.watchers.append(self._built)
 
     def look_at(self, bucket_id: bytes, row: bytes) -> None:
-        """Queue a fragment for checking."""
+        """Queue a fragment for checking, including its chunk files."""
+        self._suspects[row] = None
         self.add((bucket_id, row))
         self.wake()
 
@@ -85,6 +110,23 @@ class FragmentRebalance(ScanningTask):
                 watcher()
             for bucket_id in self.scans:  # No index leads from a chunk to its fragment.
                 self.rescan(bucket_id)
+                self._losses[bucket_id] += 1
+
+    def begin_scan(self, scan: Scan) -> None:
+        super().begin_scan(scan)
+        losses = self._losses.pop(scan.plan.bucket_id, 0)
+        self._is_deep[scan.plan.bucket_id] = losses >= MASS_LOSS or self.is_hurried()
+
+    async def members_changed(self) -> None:
+        await super().members_changed()
+        records, contents = self.plans.records, list(self.reminders)
+        rows = await records.preloader.call(
+            lambda: [find_rows(records.engine.view(), each) for each in contents]
+        )
+        for content, found in zip(contents, rows, strict=True):
+            self.reminders.pop(content, None)
+            for row in found:
+                self.add((content[0], row))
 
     def why_staying(self) -> str:
         for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
@@ -111,11 +153,21 @@ class FragmentRebalance(ScanningTask):
 
         rows = await records.preloader.call(read)
         for row in rows[:PAGE_ROWS]:
+            if self._is_deep[bucket_id]:
+                self._suspects[row] = None
             self.add((bucket_id, row))
         return rows[-1] if len(rows) > PAGE_ROWS else None
 
     async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        found, left = await self.plans.records.preloader.call(partial(self._read, keys))
+        read = partial(
+            self._read, keys, {row for row in keys if row in self._suspects}, set(self._lost)
+        )
+        found, left = await self.plans.records.preloader.call(read)
+        for each in found:
+            if each.lacking:
+                self._suspects[each.row] = None
+            else:
+                self._suspects.pop(each.row, None)
         corrupt = [each.row for each in found if each.fragment is None]
         why = await self._report_loss(plan) if corrupt else ""
         if damaged := [each for each in found if not (each.is_counted or why)]:
@@ -140,7 +192,9 @@ class FragmentRebalance(ScanningTask):
             self.plans.watch(bucket_id)
         self.add((bucket_id, build.row), self.clock.seconds() + REPORT_DELAY_S)
 
-    def _read(self, rows: list[bytes]) -> tuple[list[_LocalFragment], list[bytes]]:
+    def _read(
+        self, rows: list[bytes], suspects: set[bytes], lost: set[bytes]
+    ) -> tuple[list[_LocalFragment], list[bytes]]:
         """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
         records, found, chunks = self.plans.records, [], 0
         view = records.engine.view()
@@ -153,7 +207,8 @@ class FragmentRebalance(ScanningTask):
             if found and chunks > CHUNKS_AT_ONCE:
                 return found, rows[at:]
             own = fragment.own_chunks
-            lacking = [n for n, d in enumerate(own) if d in self._lost or not records.chunks.has(d)]
+            checked = own if row in suspects or not lost.isdisjoint(own) else ()
+            lacking = [n for n, d in enumerate(checked) if d in lost or not records.chunks.has(d)]
             is_counted = all(chunk_references.references(view, digest) for digest in own)
             found.append(_LocalFragment(row, fragment, lacking, is_counted))
         return found, []
@@ -185,7 +240,7 @@ class FragmentRebalance(ScanningTask):
     async def _report_loss(self, plan: CodePlan) -> str:
         """Ask all running owners to check the bucket. Return the failure reason, or "".
 
-        The key of a corrupt row is unknown. Members that are down check when they return.
+        The key of a corrupt row is unknown. Members that are down notice the new store epoch.
         """
         view, op = self.plans.view, FragmentsLost(plan.bucket_id)
         names = filter(view.is_healthy, self.plans.all_members())
@@ -193,6 +248,8 @@ class FragmentRebalance(ScanningTask):
             await all_results(view.replica(name).call(op) for name in names)
         except DynamoError as error:
             return str(error)
+        locator = self.epochs.locator
+        await locator.node_state.renew_store_epoch(locator.boot)
         return ""
 
     async def _reconstruct(self, plan: CodePlan, fragment: Fragment, lacking: list[int]) -> Verdict:
@@ -224,9 +281,11 @@ class FragmentRebalance(ScanningTask):
         plans, verdicts = self.plans, {}
         if (away := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
             self.scans[plan.bucket_id].awaited.update(away)
+            for row in rows:
+                self.scans[plan.bucket_id].defer(row)
         is_mixed = not plans.view.protocol.all_speak(FULL_CLUSTERS)
         if away or (is_mixed and plans.view.layout.stage != "steady"):
-            return {}  # Nothing can be purged now, and a walk follows when it can.
+            return {}  # Nothing can be purged until the member returns or the ring change ends.
         named: dict[str, dict[bytes, Content]] = {}
         for row, fragment in rows.items():
             content = (plan.bucket_id, fragment.key, fragment_rows.split_row(row)[0])
@@ -234,9 +293,12 @@ class FragmentRebalance(ScanningTask):
 
         async def tell(name: str, contents: dict[bytes, Content]) -> None:
             try:
-                await plans.view.replica(name).call(NameFragments(tuple(contents.values())))
+                reply = await plans.view.replica(name).call(NameFragments(tuple(contents.values())))
             except DynamoError as error:
                 verdicts.update(dict.fromkeys(contents, Verdict("failed", str(error))))
+            else:
+                held = set(compress(contents, reply.yes))
+                self.reminders.update({c: None for row, c in contents.items() if row not in held})
 
         await all_results(tell(*each) for each in named.items())
         return verdicts

@@ -44,7 +44,7 @@ class FragmentRepair(ScanningTask):
     def is_checking(self, plan: CodePlan) -> bool:
         """Return True until all recoverable fragments are confirmed on the running holders."""
         scan, bucket_id = self.scans.get(plan.bucket_id), plan.bucket_id
-        if scan is None or scan.plan.terms != plan.terms or self._members != self._healthy():
+        if scan is None or scan.plan.terms != plan.terms or not self.epochs.are_current():
             return True
         is_due = scan.cursor is not None or scan.has_overflowed or scan.due <= self.clock.seconds()
         if is_due or any(map(self.plans.view.is_healthy, scan.awaited)):

@@ -1,17 +1,16 @@
-"""The base of the tasks that go through all large files, or all fragments, of each coded bucket.
+"""The base class of the tasks that process the large files or the fragments of each bucket.
 
-Nothing of their work is stored. A *walk* through a bucket finds it again: after a start, when the
-terms of the bucket change, when a member comes, goes or has restarted, and twice a day. What a walk
-finds, or a commit brings in between, waits on an `WorkQueue`.
+Commits supply new work. A full scan of a bucket's metadata finds the rest: after a crash, when the
+placement or a store epoch changes, and twice a day. Work that needs a down member is deferred until
+the membership changes, so a restart causes no scan.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections import Counter
-from heapq import heapify, heappop, heappush
-from itertools import count, islice
+from itertools import islice
 from math import inf
+from typing import NamedTuple
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -19,8 +18,10 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.bounds import backoff
 from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, HolderClient, Verdict
 from dynamo.features.erasure_coding.plans import Plans
-from dynamo.features.erasure_coding.rules.placement import CodePlan
+from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.scheme import large_versions
+from dynamo.features.erasure_coding.store_epochs import StoreEpochs
+from dynamo.features.erasure_coding.work_queue import Item, WorkQueue
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.engine import View
@@ -44,59 +45,14 @@ RETRY_S, RETRY_MAX_S, LOST_S = 1.0, 30.0, 600.0
 RETRIES_MAX, RETRY_SCAN_S = 1000, 300.0
 """The limit on failed items in the queue, and the delay before a scan retries the excess."""
 
-QUEUE_MAX = 50_000
-BATCH = 32
-PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
+DEFERRED_MAX = 10_000
+"""The limit on deferred items per bucket. Beyond it, a scan finds them again."""
 
-Item = tuple[bytes, bytes]
-"""A unit of work: a bucket id, and a record key or fragment row key."""
+QUEUE_MAX = 50_000
+PAGE_ROWS, PAGE_BYTES = 1000, 1024 * 1024
 
 Page = tuple[list[tuple[bytes, list[Version]]], bytes | None]
 """Keys with their large versions, and the first key of the next page or None."""
-
-
-@attrs.define(eq=False)
-class WorkQueue:
-    """A priority queue of distinct items, ordered by due time."""
-
-    due: dict[Item, float] = attrs.field(factory=dict)
-    counts: Counter[bytes] = attrs.field(factory=Counter)
-    """The number of items of each bucket."""
-
-    _heap: list[tuple[float, int, Item]] = attrs.field(factory=list)
-    _numbers: count[int] = attrs.field(factory=count)
-
-    def add(self, item: Item, due: float) -> None:
-        """Add an item. If it is already queued, the earlier due time applies."""
-        if due < self.due.get(item, inf):
-            self.counts[item[0]] += item not in self.due
-            self.due[item] = due
-            heappush(self._heap, (due, next(self._numbers), item))
-        if len(self._heap) > 2 * len(self.due) + BATCH:
-            self._heap = [each for each in self._heap if self.due.get(each[2]) == each[0]]
-            heapify(self._heap)
-
-    def discard(self, item: Item) -> None:
-        if self.due.pop(item, None) is not None:
-            self.counts[item[0]] -= 1
-            if not self.counts[item[0]]:
-                del self.counts[item[0]]
-
-    def first(self, now: float) -> Item | None:
-        """Return the item that has been due longest, or None."""
-        while self._heap and self.due.get(self._heap[0][2]) != self._heap[0][0]:
-            heappop(self._heap)
-        return self._heap[0][2] if self._heap and self._heap[0][0] <= now else None
-
-    def take(self, now: float) -> dict[bytes, list[bytes]]:
-        """Remove up to `BATCH` items that are due, and return them by bucket."""
-        taken: dict[bytes, list[bytes]] = {}
-        for _ in range(BATCH):
-            if (item := self.first(now)) is None:
-                break
-            self.discard(item)
-            taken.setdefault(item[0], []).append(item[1])
-        return taken
 
 
 @attrs.define(eq=False)
@@ -119,6 +75,22 @@ class Scan:
     awaited: set[str] = attrs.field(factory=set)
     """The down members that the blocked work is waiting for."""
 
+    deferred: dict[bytes, None] = attrs.field(factory=dict)
+    """The keys to retry after the next membership change."""
+
+    def defer(self, key: bytes) -> None:
+        if len(self.deferred) < DEFERRED_MAX:
+            self.deferred[key] = None
+
+
+class SavedScan(NamedTuple):
+    """A completed scan and its remaining work. Times are seconds from the shutdown."""
+
+    terms: Terms
+    due_s: float
+    has_overflowed: bool
+    items: dict[bytes, float]
+
 
 @attrs.define(eq=False, slots=False)
 class ScanningTask(Task):
@@ -129,6 +101,7 @@ class ScanningTask(Task):
 
     plans: Plans
     clock: IReactorTime
+    epochs: StoreEpochs
     done: int = attrs.field(default=0, init=False)
     queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
     scans: dict[bytes, Scan] = attrs.field(factory=dict, init=False)
@@ -160,7 +133,7 @@ class ScanningTask(Task):
 
     def begin_scan(self, scan: Scan) -> None:
         scan.cursor, scan.due = b"", self.clock.seconds() + SCAN_INTERVAL_S
-        scan.has_overflowed, scan.why, scan.awaited = False, "", set()
+        scan.has_overflowed, scan.why, scan.awaited, scan.deferred = False, "", set(), {}
         self._scanning[scan.plan.bucket_id] = scan
 
     def rescan(self, bucket_id: bytes) -> None:
@@ -173,15 +146,47 @@ class ScanningTask(Task):
         for scan in self.scans.values():
             scan.due = 0.0
 
-    def members_changed(self, scan: Scan) -> None:
-        """Have a bucket walked again, because a member may have come back or lost its disk."""
-        scan.due = 0.0
+    def store_changed(self) -> None:
+        """Scan all buckets again, because a member may have lost data."""
+        for bucket_id in self.scans:
+            self.rescan(bucket_id)
+
+    async def members_changed(self) -> None:
+        """Retry all deferred and failed work, because a member has stopped or started."""
+        for scan in self.scans.values():
+            self._resume(scan)
+        for item in self.retries:
+            self.add(item)
+
+    def save_scans(self) -> dict[bytes, SavedScan]:
+        """Return the state of each completely scanned bucket, for a checkpoint."""
+        now, saved = self.clock.seconds(), {}
+        for bucket_id, scan in self.scans.items():
+            if scan.cursor is None and len(scan.deferred) < DEFERRED_MAX:
+                items = dict.fromkeys([*scan.deferred, *self._in_progress.get(bucket_id, ())], 0.0)
+                saved[bucket_id] = SavedScan(
+                    scan.plan.terms, scan.due - now, scan.has_overflowed, items
+                )
+        for item, due in self.queue.due.items():
+            if item[0] in saved:
+                saved[item[0]].items.setdefault(item[1], 0.0 if item in self.retries else due - now)
+        return saved
+
+    def restore_scans(self, saved: dict[bytes, SavedScan], downtime_s: float) -> None:
+        """Resume from a checkpoint, for the buckets whose placement is unchanged."""
+        then = self.clock.seconds() - downtime_s
+        for bucket_id, each in saved.items():
+            if (plan := self.plans.of(bucket_id)) and plan.terms == each.terms:
+                self.scans[bucket_id] = Scan(plan, None, then + each.due_s, each.has_overflowed)
+                for key, due_s in each.items.items():
+                    self.add((bucket_id, key), then + due_s)
 
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched else REST_S
         if not (self.plans.watched or self.scans):
             return False
-        self._notice_changes()
+        await self._check_members()
+        self._check_placement()
         now = self.clock.seconds()
         first = self.queue.first(now)
         # Retries alternate with scanning, so that failing items cannot starve it.
@@ -237,9 +242,9 @@ class ScanningTask(Task):
     def granted_share(self) -> float:
         return self.client.share
 
-    def _notice_changes(self) -> None:
-        """React to changes of placement and membership."""
-        view, plans, now = self.plans.view, self.plans, self.clock.seconds()
+    def _check_placement(self) -> None:
+        """Start a scan of each bucket whose placement parameters have changed."""
+        view, plans = self.plans.view, self.plans
         if self._known != (known := (plans.revision, view.layout.order, view.ring.version)):
             self._known, before, self.scans = known, self.scans, {}
             for plan in filter(None, map(plans.of, plans.watched)):
@@ -248,19 +253,27 @@ class ScanningTask(Task):
                     self.begin_scan(scan := Scan(plan))
                 self.scans[plan.bucket_id] = scan
             self._scanning = {i: scan for i, scan in self._scanning.items() if i in self.scans}
-        if now >= self._looked[0] + RESTARTS_S or view.revision != self._looked[1]:
-            self._looked = now, view.revision
-            members = self._healthy()
-            for scan in self.scans.values():
-                if any(map(view.is_healthy, scan.awaited)):
-                    scan.due = 0.0
-                elif members != self._members and scan.cursor != b"":
-                    self.members_changed(scan)
-            self._members = members
 
-    def _healthy(self) -> list[tuple[str, int]]:
-        view = self.plans.view
-        return [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
+    async def _check_members(self) -> None:
+        view, now = self.plans.view, self.clock.seconds()
+        if now < self._looked[0] + RESTARTS_S and view.revision == self._looked[1]:
+            return
+        self._looked = now, view.revision
+        await self.epochs.refresh()
+        if (members := self.epochs.list_running()) != self._members:
+            await self.members_changed()
+            self._members = members
+        for scan in self.scans.values():
+            if any(map(view.is_healthy, scan.awaited)):  # It was down only between two checks.
+                self._resume(scan)
+
+    def _resume(self, scan: Scan) -> None:
+        if len(scan.deferred) >= DEFERRED_MAX:
+            scan.due = 0.0
+            return
+        for key in scan.deferred:
+            self.add((scan.plan.bucket_id, key))
+        scan.why, scan.awaited, scan.deferred = "", set(), {}
 
     async def _process(self, taken: dict[bytes, list[bytes]]) -> None:
         self._in_progress = taken
@@ -288,9 +301,11 @@ class ScanningTask(Task):
             if (scan := self.scans.get(item[0])) is not None:
                 scan.why = verdict.why
                 scan.awaited.update(verdict.awaited)
+                scan.defer(item[1])
         elif len(self.retries) >= RETRIES_MAX:
             if (scan := self.scans.get(item[0])) is not None:
                 scan.why, scan.due = verdict.why, min(scan.due, self.clock.seconds() + RETRY_SCAN_S)
+                scan.defer(item[1])
         else:
             self.retries[item] = failures + 1, verdict
             most_s = LOST_S if verdict.outcome == "lost" else RETRY_MAX_S

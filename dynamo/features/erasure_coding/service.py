@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.features.erasure_coding import messages
 from dynamo.features.erasure_coding.capacity import ConversionCapacity
+from dynamo.features.erasure_coding.checkpoint import Checkpoint
 from dynamo.features.erasure_coding.chunk_lookup import ChunkLookup
 from dynamo.features.erasure_coding.conversion import Conversion
 from dynamo.features.erasure_coding.downloads import CodedDownloads
@@ -20,6 +21,7 @@ from dynamo.features.erasure_coding.reader import Readers, RecentChunks
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.repair import FragmentRepair
 from dynamo.features.erasure_coding.status import CodeStatus
+from dynamo.features.erasure_coding.store_epochs import StoreEpochs
 from dynamo.features.erasure_coding.stripes import Stripes
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.kernel.assembly.environment import Environment
@@ -54,11 +56,12 @@ class ErasureCoding:
         self.builder = Builder(readers, Stripes(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
         capacity = ConversionCapacity(plans, self.builder, meter, kernel.coordinator.bodies)
-        self.coding = Conversion(plans, clock, kernel.cluster.agreed_clock)
-        self.rebuilding = FragmentRepair(plans, clock)
-        self.rebalance = FragmentRebalance(plans, clock, self.builder, meter)
+        epochs = StoreEpochs(kernel.redundancy.locator)
+        self.coding = Conversion(plans, clock, epochs, kernel.cluster.agreed_clock)
+        self.rebuilding = FragmentRepair(plans, clock, epochs)
+        self.rebalance = FragmentRebalance(plans, clock, epochs, self.builder, meter)
         self.freeing = FragmentCollector(
-            plans, background.purge_rounds, replica.tombstone_responder
+            plans, background.purge_rounds, replica.tombstone_responder, self.rebalance.reminders
         )
         self.holder = Holder(plans, self.builder, capacity, self.rebalance, replica.admission)
         self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
@@ -80,6 +83,10 @@ class ErasureCoding:
         background.bucket_cleanup.isolated.fragments = readers
         background.transfer.kept_data.append(self.rebalance)
         kernel.env.metrics.add_gauges(self.status.readings)
+        epochs.watchers += self.rebuilding.store_changed, self.rebalance.store_changed
+        self.checkpoint = Checkpoint(kernel, *self.tasks)
+        self.checkpoint.restore()
+        kernel.shutdown_hooks.append(self.checkpoint.save)
 
     def _handlers(self, finder: ChunkLookup) -> dict[type[AnyRequest], Handler]:
         compute = self.builder.stripes.compute_for_peer
@@ -106,7 +113,7 @@ class ErasureCoding:
         return messages.YesReply()
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
-        """Store nothing. Walks find again whatever a restart has made the tasks forget."""
+        self.checkpoint.invalidate(txn)
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
         for bucket_id, key, old, new in changes if self.plans.watched else ():

@@ -95,7 +95,7 @@ class BackgroundTasks:
         replica.local.handlers[PullAgain] = self.transfer.promise_pull
         self.cleanup = Cleanup(context, node_state, clock)
         self._build_disk_repair(settings, env, bucket_changes.defaults)
-        locator = Locator(view, self.corruption_repair, cluster.identity.boot)
+        locator = Locator(view, self.corruption_repair, cluster.identity.boot, node_state)
         self.inventory = Inventory(locator, node_state)
 
     def add(

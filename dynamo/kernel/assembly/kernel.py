@@ -58,6 +58,8 @@ class Kernel:
             ReplicaComparison(self.background.anti_entropy, storage.disk.health),
         )
         replica.local.handlers.update(self.redundancy.handlers())
+        self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
+        """Run after tasks and networking have stopped, while the store still accepts commits."""
 
     def start(self) -> None:
         """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
@@ -102,6 +104,8 @@ class Kernel:
         await maybeDeferred(self._gossip_port.stopListening)
         with suppress(StorageFault):  # Shutdown must complete even if the disk has failed.
             await self.replica.reserver.close()
+            for hook in self.shutdown_hooks:
+                await hook()
         await storage.disk.stop_reading()
         await storage.committer.close()
         cluster.peer_agent.close()

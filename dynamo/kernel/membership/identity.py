@@ -78,6 +78,7 @@ class NodeIdentity:
 
     def __attrs_post_init__(self) -> None:
         self._loaded = self.node_state.incarnation
+        self.node_state.store_epoch = self.node_state.store_epoch or self.boot
         self._began, self._started = self.clock.seconds(), self.wall_clock()
 
     def member(self) -> MemberRecord:

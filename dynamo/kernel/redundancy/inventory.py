@@ -6,12 +6,15 @@ A scan has two phases, each skipped unless needed:
 2. Locate all shards of locally damaged files, and of the erasure-coded files that this member owns.
 
 The scan is read-only and independent of repair tasks, so it stays accurate while they are paused or
-stuck. Results are not persisted: a member is unverified until its first scan completes.
+stuck. A member is unverified until its first scan completes. If phase 2 has no findings, its result
+is persisted, and reused until the placement or a member's store epoch changes.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from hashlib import blake2b
 from itertools import product
 from math import inf
 
@@ -26,6 +29,7 @@ from dynamo.kernel.redundancy.rules.shards import Location
 from dynamo.kernel.storage.disk.engine import after_prefix
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.storage.state.verified_placement import VerifiedPlacement
 from dynamo.kernel.wire.redundancy_messages import (
     FileRef,
     InspectFiles,
@@ -65,6 +69,9 @@ class InventoryPass:
     ranges: list[tuple[bytes, str, bytes]] | None = None
     """Remaining (bucket id, table, position) ranges; None during the first phase."""
 
+    verifies: bytes = b""
+    """The `_digest_placement` under which the rows are read. Empty if a result is reused."""
+
     inspected: dict[str, str] = attrs.field(factory=dict)
     findings: dict[PlacementFinding, None] = attrs.field(factory=dict)
     lost: dict[bytes, LostFiles] = attrs.field(factory=dict)
@@ -85,12 +92,14 @@ class Inventory(Task):
 
     _running: InventoryPass | None = None
     _is_wanted: bool = False
+    _may_reuse: bool = True
     _invalidations: int = 0
     _waiters: list[Deferred[None]] = attrs.field(factory=list)
 
     def __attrs_post_init__(self) -> None:
         self._repair, self._view = self.locator.repair, self.locator.view
         self._records, self._clock = self._repair.records, self._repair.clock
+        self._verified = VerifiedPlacement.read(self._records.engine.view())
 
     def why_unverified(self) -> str:
         """Return why the last scan is out of date, as a phrase following the node's name, or ""."""
@@ -108,13 +117,14 @@ class Inventory(Task):
     def invalidate(self) -> None:
         """Force a rescan after a running member has lost fragments of unknown files."""
         self._invalidations += 1
+        self._may_reuse = False
         self.wake()
 
     def member_appeared(self, name: str) -> None:
         self._is_wanted = True
 
     def hurry(self) -> None:
-        self._is_wanted = True
+        self._is_wanted, self._may_reuse = True, False
 
     async def refresh(self, is_outdated: bool) -> None:
         """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
@@ -149,6 +159,8 @@ class Inventory(Task):
         else:
             running.duration_s = self._clock.seconds() - running.began
             self.last, self._running = running, None
+            if running.verifies:
+                await self._persist(running)
         return True
 
     def _is_due(self) -> bool:
@@ -164,6 +176,25 @@ class Inventory(Task):
         owned = view.layout.order, view.ring.version, self.node_state.has_all_data
         spreading = tuple(self._records.buckets.spreading)
         return owned, spreading, coded.revision, coded.schemes(), self._invalidations
+
+    def _digest_placement(self) -> bytes:
+        """Return the equivalent of `_placement` that is comparable across restarts."""
+        view, buckets = self._view, self._records.buckets
+        schemes = sorted(
+            (bucket_id, buckets.by_id[bucket_id].revision, s.ring.version, s.k, s.width, s.copies)
+            for bucket_id, s in self.locator.coded.schemes().items()
+        )
+        state = view.layout.order, self.node_state.has_all_data, sorted(buckets.spreading), schemes
+        return blake2b(repr(state).encode(), digest_size=16).digest()
+
+    async def _persist(self, done: InventoryPass) -> None:
+        result = VerifiedPlacement()
+        if self.locator.coded.schemes() and not done.findings:
+            result = VerifiedPlacement(done.verifies, done.inspected)
+        if result != self._verified:
+            self._verified = result
+            with suppress(StorageFault):  # The next process scans again.
+                await self._records.submit(lambda txn, _: result.write(txn), frees_space=True)
 
     def _begin(self) -> InventoryPass:
         is_compared = self.last.disk == self._disk() and not self.last.has_absent
@@ -201,9 +232,13 @@ class Inventory(Task):
             ranges = list(product(sorted(self._records.buckets.by_id), FILE_TABLES, [b""]))
         else:
             ranges = list(product(sorted(self.locator.coded.schemes()), [RECORDS], [b""]))
+        may_reuse = self._may_reuse and not (running.has_damage or running.verifies)
+        running.verifies, self._may_reuse = self._digest_placement(), True
         names = list_members(self._view) if ranges else []
         replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()))
-        running.inspected = {name: reply.boot for name, reply in sorted(replies.items())}
+        running.inspected = {name: reply.store_epoch for name, reply in sorted(replies.items())}
+        if may_reuse and self._verified.covers(running.verifies, running.inspected):
+            ranges, running.verifies = [], b""
         running.ranges = ranges
 
     async def _scan_page(

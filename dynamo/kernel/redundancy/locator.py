@@ -13,6 +13,7 @@ from dynamo.kernel.redundancy.rules.shards import Location, Scheme
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, InspectFiles
 
 ANSWER_S = 10.0
@@ -42,19 +43,20 @@ class Locator:
     view: ClusterView
     repair: CorruptionRepair
     boot: str
+    node_state: NodeState
     coded: CodedBuckets = attrs.field(factory=CodedBuckets)
 
     async def answer(self, op: InspectFiles) -> HoldingsReply:
         """Report the local shards of the requested files, and queue missing chunks for repair."""
         if not op.files:
-            return HoldingsReply(self.boot, ())
+            return HoldingsReply(self.node_state.store_epoch, ())
         reader = HoldingsReader(self.repair, op.checks_chunks)
         holdings = await self.repair.records.preloader.call(
             lambda: tuple(map(reader.read_holding, op.files))
         )
         for digest in reader.absent:
             self.repair.chunk_corrupt(digest, MissingChunks((digest,)))
-        return HoldingsReply(self.boot, holdings)
+        return HoldingsReply(self.node_state.store_epoch, holdings)
 
     async def ask(
         self, requests: Mapping[str, InspectFiles], seconds: float = ANSWER_S

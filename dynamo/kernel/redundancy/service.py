@@ -56,8 +56,8 @@ class Redundancy:
     async def survey(self) -> Survey:
         """Collect reports from all running members. Takes at most twice `ANSWER_S`."""
         reports = await self._ask(list_members(self.view), ReadRedundancy())
-        boots = {name: report.boot for name, report in reports.items()}
-        reports = _expand_inspected(reports, boots)
+        stores = {name: report.store_epoch for name, report in reports.items()}
+        reports = _expand_inspected(reports, stores)
         epoch, first = self._epoch(reports), self.assess(reports)
         due = {name for name, report in reports.items() if report.compared != epoch}
         peers = tuple(sorted(name for name, report in reports.items() if not report.incomplete))
@@ -67,7 +67,7 @@ class Redundancy:
             for is_outdated, names in groups
             if names
         ):
-            reports |= _expand_inspected(again, boots)
+            reports |= _expand_inspected(again, stores)
         everything = dict.fromkeys(first.copy_counts, tuple(range(self.view.ring.partitions)))
         for name, report in reports.items():
             if report.compared != epoch:
@@ -136,6 +136,7 @@ class Redundancy:
             compared=comparison.epoch if op.epoch else comparison.finished_epoch,
             behind=comparison.behind,
             uncompared=comparison.uncompared,
+            store_epoch=inventory.node_state.store_epoch,
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
@@ -174,11 +175,11 @@ class Redundancy:
 
 
 def _expand_inspected(
-    reports: dict[str, MemberReport], boots: dict[str, str]
+    reports: dict[str, MemberReport], stores: dict[str, str]
 ) -> dict[str, MemberReport]:
-    digest = _digest(boots)
+    digest = _digest(stores)
     return {
-        name: replace(report, inspected=boots) if report.inspected_digest == digest else report
+        name: replace(report, inspected=stores) if report.inspected_digest == digest else report
         for name, report in reports.items()
     }
 

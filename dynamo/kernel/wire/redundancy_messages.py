@@ -77,7 +77,7 @@ class LostFiles(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HoldingsReply(PeerReply, frozen=True, tag=140):
-    boot: str
+    store_epoch: str
     holdings: tuple[Holding, ...]
 
 
@@ -117,8 +117,7 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """Members that are down and may hold writes that this member lacks."""
 
     inspected: dict[str, str] = msgspec.field(default_factory=dict)
-    """Process ids (`boot`) of the peers covered by the member's inventory. Empty if that is
-    stale."""
+    """Store epochs of the peers that the member's inventory covers. Empty if that is stale."""
 
     findings: tuple[PlacementFinding, ...] = ()
     lost: tuple[LostFiles, ...] = ()
@@ -136,6 +135,9 @@ class MemberReport(PeerReply, frozen=True, tag=141):
 
     uncompared: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
     """Partitions whose Merkle comparison has not finished, by replication factor."""
+
+    store_epoch: str = ""
+    """The member's `NodeState.store_epoch`."""
 
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):

@@ -23,7 +23,7 @@ EVERYWHERE = tuple(range(RING.partitions))
 FAULTS = [
     {"unverified": "has not checked its chunk files yet"},
     {"ring": "another"},
-    {"boot": "restarted"},
+    {"store_epoch": "restarted"},
     {"inspected": {}},
     {"is_failing": True},
     {"incomplete": {3: EVERYWHERE}},
@@ -96,7 +96,7 @@ def test_hints_and_older_releases_are_not_healthy_but_hold_up_no_upgrade():
 def test_the_guard_counts_only_verified_fragments():
     down = ["n5", "n6"]
     assert survey_of(RING, down, **CODED).describe_loss(["n6"]) == ""
-    restarted = survey_of(RING, down, reported={"n1": {"boot": "new"}}, **CODED)
+    restarted = survey_of(RING, down, reported={"n1": {"store_epoch": "new"}}, **CODED)
     assert "Files in 'b' may be lost" in restarted.describe_loss(["n6"])
 
 

@@ -133,11 +133,11 @@ class Survey:
     @cached_property
     def outdated(self) -> list[str]:
         """The members whose inventory does not cover all members that have answered."""
-        boots = {name: report.boot for name, report in self.reports.items()}.items()
+        stores = {name: report.store_epoch for name, report in self.reports.items()}.items()
         return [
             name
             for name, report in sorted(self.reports.items())
-            if (self.schemes or report.findings) and not boots <= report.inspected.items()
+            if (self.schemes or report.findings) and not stores <= report.inspected.items()
         ]
 
     def describe_loss(self, members: Iterable[str], *, is_strict: bool = False) -> str:
@@ -174,11 +174,13 @@ class Survey:
 
     @cached_property
     def _vouched(self) -> dict[str, set[str]]:
-        """For each member, the verified members that have not restarted since its inventory."""
+        """For each member, the verified members whose store epoch its inventory covers."""
         vouched = dict.fromkeys(self.reports, self._verified)
         for name in self.outdated:
             seen = self.reports[name].inspected
-            vouched[name] = {n for n in self._verified if seen.get(n) == self.reports[n].boot}
+            vouched[name] = {
+                n for n in self._verified if seen.get(n) == self.reports[n].store_epoch
+            }
         return vouched
 
     @cached_property

@@ -51,6 +51,7 @@ DERIVED = (
     chunk_references.DIGESTS,
     store_format.PREFIX,
     node_state.FILE,
+    node_state.STORE_EPOCH,
 )
 """The beginnings of the rows of `meta` that describe the old store, and are not copied."""
 

@@ -7,6 +7,7 @@ only once they are durable.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from hashlib import blake2b
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -17,7 +18,7 @@ from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_fact, read_sound_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.row_codec import ACTORS, REMEMBERED, ROW_FORMAT
 from dynamo.kernel.storage.state.store_format import USUAL, check_format, format_of, raise_format
@@ -38,6 +39,10 @@ RELEASE = b"release"
 
 REFILL = b"refill"
 """A `meta` key that exists while this node recovers data from other nodes."""
+
+STORE_EPOCH = b"store epoch"
+"""The `meta` key for the incarnation and the store epoch. Releases before 0.5.0 do not update it,
+so an outdated incarnation shows that one of them has used the store."""
 
 log = make_logger()
 
@@ -64,6 +69,10 @@ class NodeState:
 
     incarnation: int = 0
     """The last SWIM incarnation that this node has claimed."""
+
+    store_epoch: str = ""
+    """An id that survives restarts, and changes whenever committed rows may have been lost: in a
+    new, rebuilt or rolled-back store. Peers check this member's fragments again when it changes."""
 
     remembered: list[MemberRecord] = attrs.field(factory=list)
     """The gossip member list, as last persisted."""
@@ -113,6 +122,9 @@ class NodeState:
             self.actors = ACTORS.decode(held)
         self.number = int.from_bytes(read_fact(view, IDENTITY) or b"")
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
+        epoch = read_sound_fact(view, STORE_EPOCH)
+        if epoch[:8] == self.incarnation.to_bytes(8) and view.get("meta", REFILL) is None:
+            self.store_epoch = epoch[8:].decode()
         self.is_older = self.actor != "" and view.get("meta", RELEASE) is None
         self.refilling = view.get("meta", REFILL) is not None
         # If this is corrupt, the node must not start.
@@ -137,6 +149,7 @@ class NodeState:
         def job(txn: Transaction) -> None:
             self._write_fact(txn, IDENTITY, number.to_bytes(4))
             self._write_fact(txn, INCARNATION, incarnation.to_bytes(8))
+            self._write_store_epoch(txn)
 
         def take(_: None) -> None:
             self.number, self.incarnation = number, incarnation
@@ -180,13 +193,27 @@ class NodeState:
         @frees_space
         def job(txn: Transaction) -> None:
             actor_epochs.start_actor_epoch(txn, actor_epoch)
+            self._write_store_epoch(txn)
             if refill:
                 self._write_fact(txn, REFILL, ROW_FORMAT)
 
         # Do not wait for the commit, because the records served until then may be outdated.
+        self._advance_store_epoch(str(actor_epoch))
         if refill:
             self.begin_refill()
         return self.committer.submit(job)
+
+    def renew_store_epoch(self, nonce: str) -> Deferred[None]:
+        """Start a new store epoch. No other process may use the same `nonce`."""
+        self._advance_store_epoch(nonce)
+        return self.committer.submit(frees_space(lambda txn: self._write_store_epoch(txn)))
+
+    def _advance_store_epoch(self, nonce: str) -> None:
+        self.store_epoch = blake2b((self.store_epoch + nonce).encode(), digest_size=8).hexdigest()
+
+    def _write_store_epoch(self, txn: Transaction) -> None:
+        incarnation = read_sound_fact(txn, INCARNATION) or bytes(8)
+        self._write_fact(txn, STORE_EPOCH, incarnation + self.store_epoch.encode())
 
     def begin_refill(self) -> None:
         """Enter data recovery and notify watchers. The caller persists the flag."""

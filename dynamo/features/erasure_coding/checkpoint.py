@@ -1,0 +1,110 @@
+"""Saves the tasks' state at a clean shutdown, so that the next start needs no scan.
+
+A checkpoint is valid only for the very next process. After a crash, the tasks scan instead.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+
+import attrs
+import msgspec
+
+from dynamo.features.erasure_coding.conversion import Conversion
+from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
+from dynamo.features.erasure_coding.messages import Content
+from dynamo.features.erasure_coding.rebalance import FragmentRebalance
+from dynamo.features.erasure_coding.repair import FragmentRepair
+from dynamo.features.erasure_coding.scanner import SavedScan
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
+
+CHECKPOINT = b"coding checkpoint"
+
+
+class _State(msgspec.Struct, forbid_unknown_fields=True):
+    store: tuple[str, int, int, int]
+    saved_at: float
+    scans: dict[str, dict[bytes, SavedScan]]
+    """By task name and bucket id."""
+
+    totals: dict[bytes, dict[str, int]]
+    store_epochs: dict[str, str]
+    candidates: list[Content]
+    reminders: list[Content]
+
+
+@attrs.define(eq=False, slots=False)
+class Checkpoint:
+    """Saves and restores the work queues and totals of one member's erasure coding tasks."""
+
+    kernel: Kernel
+    coding: Conversion
+    rebuilding: FragmentRepair
+    rebalance: FragmentRebalance
+    freeing: FragmentCollector
+    _is_saving: bool = False
+    _is_stale: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self._records = self.kernel.storage.records
+        self._tasks = self.coding, self.rebuilding, self.rebalance
+
+    async def save(self) -> None:
+        """Write the checkpoint. The tasks and the peer port must have stopped."""
+        if not self.coding.plans.watched:
+            return
+        self._is_saving = True
+        await self._records.submit(lambda *_: None, frees_space=True)  # Drains earlier commits.
+        for build in self.rebalance.builder.builds.values():  # These may still commit their rows.
+            self.rebalance.add((build.plan.bucket_id, build.row))
+        state = _State(
+            self._identify_store(),
+            self.kernel.env.wall_clock(),
+            {task.name: task.save_scans() for task in self._tasks},
+            {bucket_id: dict(total) for bucket_id, total in self.coding.totals.items()},
+            self.coding.epochs.known,
+            list(self.freeing.candidates),
+            list(self.rebalance.reminders),
+        )
+        data = msgspec.msgpack.encode(state)
+
+        def job(txn: Transaction, _: object) -> None:
+            if not self._is_stale:
+                write_fact(txn, CHECKPOINT, data)
+
+        await self._records.submit(job, frees_space=False)
+
+    def invalidate(self, txn: Transaction) -> None:
+        """Discard a checkpoint that is being saved, because this commit changes records."""
+        if self._is_saving:
+            self._is_stale = True
+            txn.delete("meta", CHECKPOINT)
+
+    def restore(self) -> None:
+        """Load and delete the checkpoint. Call this before the node starts."""
+        engine = self._records.engine
+        if not (data := read_sound_fact(engine.view(), CHECKPOINT)):
+            return
+        engine.commit([frees_space(lambda txn: txn.delete("meta", CHECKPOINT))])
+        with suppress(msgspec.DecodeError):  # Another release has written it.
+            state = msgspec.msgpack.decode(data, type=_State)
+            if state.store == self._identify_store():
+                self._apply(state)
+
+    def _apply(self, state: _State) -> None:
+        downtime_s = max(self.kernel.env.wall_clock() - state.saved_at, 0)
+        for task in self._tasks:
+            task.restore_scans(state.scans[task.name], downtime_s)
+        self.coding.totals = {each: Counter(state.totals[each]) for each in self.coding.scans}
+        self.coding.epochs.known = state.store_epochs
+        self.freeing.candidates = dict.fromkeys(state.candidates, 0)
+        self.rebalance.reminders.update(dict.fromkeys(state.reminders))
+
+    def _identify_store(self) -> tuple[str, int, int, int]:
+        """Return a value that changes if any release starts on the store, or it is rebuilt."""
+        node = self.kernel.storage.node_state
+        return node.store_epoch, node.incarnation, *self._records.totals()

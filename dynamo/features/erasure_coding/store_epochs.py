@@ -1,0 +1,53 @@
+"""Distinguishes a member that merely restarted from one that may have lost fragments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from dynamo.kernel.redundancy.locator import Locator
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.redundancy_messages import InspectFiles
+
+TIMEOUT_S = 1.0
+
+
+@attrs.define(eq=False)
+class StoreEpochs:
+    """Tracks each member's `NodeState.store_epoch`."""
+
+    locator: Locator
+    known: dict[str, str] = attrs.field(factory=dict)
+    watchers: list[Callable[[], None]] = attrs.field(factory=list)
+    """Called when a member is new or has a new epoch."""
+
+    _members: list[tuple[str, int]] = attrs.field(factory=list)
+    _unconfirmed: set[str] = attrs.field(factory=set)
+
+    def list_running(self) -> list[tuple[str, int]]:
+        """Return the name and incarnation of each healthy member."""
+        view = self.locator.view
+        return [(m.name, m.incarnation) for m in view.members() if view.is_healthy(m.name)]
+
+    def are_current(self) -> bool:
+        """Return True if all running members have responded since the last membership change."""
+        return not self._unconfirmed and self._members == self.list_running()
+
+    async def refresh(self) -> None:
+        """Query the members that have not responded since the last membership change."""
+        protocol, found = self.locator.view.protocol, {}
+        if (members := self.list_running()) != self._members:
+            self._members, self._unconfirmed = members, {name for name, _ in members}
+        for name, incarnation in members:
+            if protocol.version_of(name) < REDUNDANCY_REPORTS:
+                found[name] = str(incarnation)  # Without epochs, any restart may have lost data.
+        if names := sorted(self._unconfirmed - found.keys()):
+            replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()), TIMEOUT_S)
+            found |= {name: reply.store_epoch for name, reply in replies.items()}
+        if members == self._members:
+            self._unconfirmed -= found.keys()
+        if not found.items() <= self.known.items():
+            self.known |= found
+            for watcher in self.watchers:
+                watcher()

@@ -1,0 +1,59 @@
+"""The in-memory queue of an erasure coding task."""
+
+from __future__ import annotations
+
+from collections import Counter
+from heapq import heapify, heappop, heappush
+from itertools import count
+from math import inf
+
+import attrs
+
+BATCH = 32
+
+Item = tuple[bytes, bytes]
+"""A unit of work: a bucket id, and a record key or fragment row key."""
+
+
+@attrs.define(eq=False)
+class WorkQueue:
+    """A priority queue of distinct items, ordered by due time."""
+
+    due: dict[Item, float] = attrs.field(factory=dict)
+    counts: Counter[bytes] = attrs.field(factory=Counter)
+    """The number of items of each bucket."""
+
+    _heap: list[tuple[float, int, Item]] = attrs.field(factory=list)
+    _numbers: count[int] = attrs.field(factory=count)
+
+    def add(self, item: Item, due: float) -> None:
+        """Add an item. If it is already queued, the earlier due time applies."""
+        if due < self.due.get(item, inf):
+            self.counts[item[0]] += item not in self.due
+            self.due[item] = due
+            heappush(self._heap, (due, next(self._numbers), item))
+        if len(self._heap) > 2 * len(self.due) + BATCH:
+            self._heap = [each for each in self._heap if self.due.get(each[2]) == each[0]]
+            heapify(self._heap)
+
+    def discard(self, item: Item) -> None:
+        if self.due.pop(item, None) is not None:
+            self.counts[item[0]] -= 1
+            if not self.counts[item[0]]:
+                del self.counts[item[0]]
+
+    def first(self, now: float) -> Item | None:
+        """Return the item that has been due longest, or None."""
+        while self._heap and self.due.get(self._heap[0][2]) != self._heap[0][0]:
+            heappop(self._heap)
+        return self._heap[0][2] if self._heap and self._heap[0][0] <= now else None
+
+    def take(self, now: float) -> dict[bytes, list[bytes]]:
+        """Remove up to `BATCH` items that are due, and return them by bucket."""
+        taken: dict[bytes, list[bytes]] = {}
+        for _ in range(BATCH):
+            if (item := self.first(now)) is None:
+                break
+            self.discard(item)
+            taken.setdefault(item[0], []).append(item[1])
+        return taken
