@@ -1,4 +1,4 @@
-"""The routes that change and salvage the disks of a node. `GET /v1/cluster` lists them."""
+"""REST routes that change and salvage a node's disks. `GET /v1/cluster` lists the disks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.rest.json_body import read_json
 
 UNHEARD_S = 60.0
-"""Seconds after which a salvage ends if its client acknowledges nothing."""
+"""Seconds after which a salvage is aborted if its client stops reading."""
 
 _LINES = "application/x-ndjson"
 _REFUSED = Refused("bad_folder", "The folder cannot be a disk. Other codes name other reasons.")
@@ -55,7 +55,7 @@ class DisksApi:
         errors=(_REFUSED,),
     )
     async def salvage_disk(self, request: Request) -> None:
-        """Repair damaged files from a disk or data directory that was given up."""
+        """Repair damaged files from a removed disk or data directory."""
 
         async def report(progress: SalvageProgress) -> None:
             require_client(request.has_client_left)

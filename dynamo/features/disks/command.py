@@ -1,4 +1,4 @@
-"""The verbs `dynamo disk list`, `add`, `replace`, `remove` and `salvage`."""
+"""The `dynamo disk` subcommands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dynamo.features.disks.status_table import Json, list_disks, print_disks
 from dynamo.text.phrases import names, printable, size
 
 SHOWN_S, POLL_S = 120.0, 0.2
-"""How long and how often a command looks for its change. The node may have to restart for it."""
+"""The timeout and interval of polling for a change to appear. The node may restart meanwhile."""
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _size = click.option(
@@ -39,16 +39,16 @@ _dry_run = click.option("--dry-run", is_flag=True, help="Only say what would hap
 
 @click.group()
 def command() -> None:
-    """List the disks of the nodes, and add, replace, remove or salvage one.
+    """List, add, replace, remove or salvage disks.
 
-    A disk is a folder on its node, named by its absolute path. The node goes on serving.
+    Specify a disk by its absolute path on the node. The node keeps serving requests.
     """
 
 
 @command.command("list")
 @with_cluster
 def list_all(session: Session) -> None:
-    """List each disk with its room."""
+    """List all disks with their state, capacity and free space."""
     answer = session.client().cluster()
     if session.as_json:
         session.print_answer(answer)
@@ -68,9 +68,9 @@ def list_all(session: Session) -> None:
 @with_yes
 @with_cluster
 def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
-    """Make an empty folder a disk of a node. It takes its share by its size.
+    """Add an empty directory as a disk. It receives data in proportion to its size.
 
-    A folder that is a disk already is measured anew, and stays if it was about to be removed.
+    For an existing disk, this measures its size again and cancels a pending removal.
     """
     _change(session, {"node": name, "add": folder, **options}, yes)
 
@@ -88,9 +88,9 @@ def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> 
 def replace(
     session: Session, name: str, old: str, new: str | None, yes: bool, **options: Any
 ) -> None:
-    """Let the empty folder NEW take the place of the disk OLD, which works or is dead.
+    """Replace the working or failed disk OLD with the empty directory NEW.
 
-    Leave out NEW if the new disk is mounted where the dead one was.
+    Omit NEW if the new disk is mounted at the same path.
     """
     _change(session, {"node": name, "remove": old, "add": new or old, **options}, yes)
 
@@ -104,7 +104,7 @@ def replace(
 @with_yes
 @with_cluster
 def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
-    """Take a disk out. One that works hands its data over, and is emptied."""
+    """Remove a disk. A working disk is drained and then emptied."""
     _change(session, {"node": name, "remove": folder, **options}, yes)
 
 
@@ -113,17 +113,17 @@ def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) 
 @click.argument("folder")
 @with_cluster
 def salvage(session: Session, name: str, folder: str) -> None:
-    """Repair damaged files from a disk or data directory that was given up.
+    """Repair damaged files from a removed disk or data directory.
 
-    Mount it on any node, and name that node and the folder. The folder is only read. The cluster
-    takes the chunks and fragments that its files lack, so no deleted file comes back. Files of
-    which the cluster has no record are listed, and the exit status is then 1.
+    Mount it on any node, and specify that node and the path. It is only read. Only missing chunks
+    and fragments are copied, so deleted files do not return. Files unknown to the cluster are
+    listed, and the exit status is then 1.
     """
     run_salvage(session, _client_of(session, name), name, folder)
 
 
 def _change(session: Session, change: Json, yes: bool) -> None:
-    """Say what a change does, ask if it costs anything, and make it."""
+    """Show the plan for a disk change, ask for confirmation if it is disruptive, and apply it."""
     client = _client_of(session, change["node"])
     answer = _send(client, {**change, "dry_run": True})
     plan = answer.json()
@@ -190,7 +190,7 @@ def _is_shrinking(plan: Json) -> bool:
 
 
 def describe_plan(change: Json, plan: Json) -> Iterator[str]:
-    """Yield the sentences for a plan."""
+    """Yield a readable description of a `DiskPlan`."""
     if plan.get("cancels_removal"):
         yield f"This cancels the removal of {change['add']}."
     if plan["added"]:

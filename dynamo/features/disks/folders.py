@@ -1,4 +1,4 @@
-"""The labels on the disks, and the file with the list of them. All of this may block."""
+"""Blocking I/O for disk labels and the node's disk list."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from dynamo.kernel.storage.disk.label import read_label
 from dynamo.runtime.atomic_file import is_leftover, replace_file
 
 LABEL = "disk.json"
-"""The file in the folder of a disk."""
+"""The label file in each disk's directory."""
 
 LIST = "disks.json"
-"""The file in the data directory."""
+"""The disk list file in the node's data directory."""
 
 FSTAB = "/etc/fstab"
 
@@ -31,7 +31,7 @@ _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 
 
 class DiskFolders(Protocol):
-    """The functions of this module that a change of disks uses. The simulator has its own."""
+    """The file system operations of a disk change, which the simulator replaces."""
 
     def look_in_thread(self, folder: str, tell: Callable[[Sighting], object]) -> None: ...
 
@@ -45,7 +45,7 @@ class DiskFolders(Protocol):
 
 
 def look_at(folder: str) -> Sighting:
-    """Return what a folder has. If its disk hangs, this never returns."""
+    """Probe a directory's label, contents and free space. Blocks forever if the disk hangs."""
     try:
         names = {name for name in os.listdir(folder) if not is_leftover(name)}
         space = disk_space(folder)
@@ -69,7 +69,7 @@ def look_at(folder: str) -> Sighting:
 
 
 def look_in_thread(folder: str, tell: Callable[[Sighting], object]) -> None:
-    """Look at a folder in a thread that keeps no process from ending, and `tell` the result."""
+    """Probe a directory in a daemon thread, and pass the result to `tell`."""
     threading.Thread(target=lambda: tell(look_at(folder)), name="disk", daemon=True).start()
 
 
@@ -83,7 +83,7 @@ def _find_unmounted(folder: Path) -> str:
     with suppress(OSError), open(FSTAB, errors="replace") as lines:
         for fields in (line.partition("#")[0].split() for line in lines):
             point = fields[1].replace("\\040", " ") if len(fields) > 2 else ""
-            # A bind mount may lie on the file system of its parent, and so looks unmounted.
+            # `ismount` does not detect bind mounts within one file system.
             is_disk = point.startswith("/") and "bind" not in "".join(fields[3:4])
             if is_disk and folder.is_relative_to(point) and not os.path.ismount(point):
                 return point
@@ -91,17 +91,15 @@ def _find_unmounted(folder: Path) -> str:
 
 
 def write_label(folder: str, label: Label) -> None:
-    """Make a folder a disk."""
     _replace(Path(folder) / LABEL, label)
 
 
 def delete_label(folder: str) -> None:
-    """Let a folder be a disk no longer."""
     (Path(folder) / LABEL).unlink(missing_ok=True)
 
 
 def require_label(folder: Path, disk_id: str) -> None:
-    """Raise `DynamoError` unless a folder is this disk. So no store begins on a mount point."""
+    """Raise `DynamoError` unless the disk is mounted, to keep data off an empty mount point."""
     label = look_at(str(folder)).label
     if label is None or label.id != disk_id:
         raise DynamoError(f"{folder} does not have its disk now.")
@@ -118,7 +116,7 @@ def read_list(data_dir: Path) -> DiskList | None:
 
 
 def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:
-    """Store and return what `change` makes of the list. One process at a time does so."""
+    """Apply `change` to the stored disk list under a file lock, and return the result."""
     handle = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with suppress(OSError):  # Some network file systems lock files only.

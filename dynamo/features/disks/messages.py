@@ -1,4 +1,4 @@
-"""The requests of a node that salvages a disk."""
+"""The peer messages of disk salvage."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Reads a disk or data directory that is no longer in the ring. All of this may block.
+"""Blocking, read-only access to a disk or data directory that has left the ring.
 
-Nothing is written, and nothing is trusted: chunks are verified by their names, and rows by their
-checksums. The store is read without LMDB, so a damaged one cannot crash the node.
+Chunks are verified by digest, and rows by checksum. The database is parsed without LMDB, so
+corruption cannot crash the node.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class StoredFile:
     bucket_id: bytes
     key: bytes
     fragments: list[Fragment]
-    """A full copy counts as a fragment with k = 1."""
+    """A replica counts as a fragment with k = 1."""
 
     versions: tuple[Version, ...] = ()
     """The live versions, if the row is a record."""
@@ -87,8 +87,8 @@ class RetiredDisk:
 
 
 def find_retired(folder: Path) -> list[RetiredDisk]:
-    """Return the directories of members in a folder, also those set aside. Raises `OSError`."""
-    os.listdir(folder)  # Tells why a folder cannot be read.
+    """Find the member directories in `folder`, including quarantined ones. Raises `OSError`."""
+    os.listdir(folder)  # Raises a specific error if the directory is unreadable.
     members = [folder, *(member_directory(folder, index) for index in range(1, PROCESSES_MAX))]
     found = [each for member in members for each in (member, *sorted(member.glob(f"{KEPT}-*")))]
     return [RetiredDisk(each) for each in found if (each / "chunks").is_dir()]
@@ -105,7 +105,7 @@ def _fragment_in(row: bytes, data: bytes) -> StoredFile | None:
 def _list_records(
     path: Path, table: str, tree: bytes, gaps: list[Gap]
 ) -> Iterator[StoredFile | None]:
-    """Read a table twice, because the beginnings of long keys are in rows of their own."""
+    """Yield a table's files. A first pass collects the rows with the prefixes of long keys."""
     ranges = Ranges()
     with closing(LmdbFile(str(path))) as file:
         for row, data in file.rows(tree, gaps):

@@ -1,7 +1,7 @@
-"""The processes that a node with disks runs: its first one, and one for each disk that is there.
+"""Tells the supervisor which processes to run: the primary one, and one per available disk.
 
-Each second the roster reads the list, and looks at each folder in a thread of its own. So it
-notices a change by an operator, and a disk that goes or comes back.
+Every second it rereads the disk list and probes each disk in a separate thread, to detect operator
+changes, failures and recoveries.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from dynamo.runtime.worker_threads import Run
 
 LOOK_S = 1.0
 SILENT_LOOKS = 10
-"""Looks after which a folder that has not answered counts as hanging."""
+"""Polls after which a disk with an unfinished probe counts as unresponsive."""
 
 OPENING_LOOKS = 30
-"""Looks after which a disk whose process has not started counts as away."""
+"""Polls after which a disk whose process has not started counts as down."""
 
 STILL_LOOKS = 5
-"""Looks after which a disk whose process stands still counts as hanging."""
+"""Polls after which a disk with a stalled process counts as unresponsive."""
 
 LANES_MIN = 24
-"""Lanes for clients, so that disks that are added get their part."""
+"""The minimum number of client lanes, which leaves some for disks that are added later."""
 
 _FAULTS = {"disk_fails": "fails", "disk_hangs": SILENT.fault}
-"""The fault of a disk for the problems that its own process finds."""
+"""Maps the readiness problems of a disk's process to fault descriptions."""
 
 NOT_STORED = "The list of this node's disks cannot be stored, which is tried again: {why}"
 
@@ -56,12 +56,9 @@ log = make_logger()
 
 
 class DiskRoster(Roster):
-    """The `Roster` of a node with disks.
+    """The `Roster` of a multi-disk node. `seen` has the probe results from startup."""
 
-    `seen` has the folders as they were at the start. `in_thread` runs calls in another thread.
-    """
-
-    patience_s = 15.0  # Here the reason is most likely the disk, and its clients should move on.
+    patience_s = 15.0  # Short, because a stall is most likely a disk fault.
 
     def __init__(
         self,
@@ -79,13 +76,13 @@ class DiskRoster(Roster):
         self._looks = LoopingCall(self._look)
         self._looks.clock = reactor
         self._unanswered: dict[str, int] = {}
-        """For each folder whose look has not ended, the looks that have passed since."""
+        """The age of each unfinished probe, in polls."""
         self._opening: dict[int, int] = {}
-        """The same for each process that has not started yet."""
+        """How many polls each starting process has taken so far."""
         self._still: dict[int, int] = {}
-        """The same for each process that stands still."""
+        """For how many polls each stalled process has been stalled."""
         self._own_faults: dict[int, str] = {}
-        """The fault that the process of each disk has found last."""
+        """The latest fault reported by each disk's process."""
         self._running: set[int] = set()
         self._first: ProcessStatus | None = None
         self._emptied: set[str] = set()
@@ -161,8 +158,7 @@ class DiskRoster(Roster):
     def _is_there(self, disk: ListedDisk) -> bool:
         """Return True if a disk should have a process.
 
-        One that hangs or is read-only keeps the process that it has, which serves what it can.
-        That ends when its member is out of the ring, which a failed disk cannot record itself.
+        A hung or read-only disk keeps its running process until its member has left the ring.
         """
         seen = self._seen.get(disk.folder, SILENT)
         is_given_up = disk.state == "lost" or (disk.state == "leaves" and seen.is_read_only)
@@ -178,7 +174,7 @@ class DiskRoster(Roster):
 
     def _fault(self, disk: ListedDisk) -> str:
         if disk.folder and disk.folder not in self._seen:
-            return ""  # It was listed a moment ago.
+            return ""  # Newly listed, and not probed yet.
         if fault := find_fault(disk, self.node.name, self._seen.get(disk.folder)):
             return fault
         if self._still.get(disk.index, 0) >= STILL_LOOKS:
@@ -215,7 +211,7 @@ class DiskRoster(Roster):
             self.on_change()
 
     def _is_gone(self, disk: ListedDisk) -> bool:
-        """Return True if the ring is rid of a disk that goes, and nothing is left to do on it."""
+        """Return True if a removed disk has left the ring and needs no further cleanup."""
         first = self._first
         if first is None or 0 not in first.in_ring or (disk.state == "stays" and disk.folder):
             return False
@@ -249,11 +245,11 @@ class DiskRoster(Roster):
         return listed
 
     def _recall(self, disk: HostDisk, listed: DiskList) -> ListedDisk:
-        """Return the entry for a disk of which only the ring knows, as after a lost list."""
+        """Recreate a list entry from the ring, as after the loss of the disk list."""
         recalled = ListedDisk(disk.index, disk.size, disk.place)
         if disk.index:
             return recalled
-        # A new data directory beside other disks may be too small to be one.
+        # A newly created data directory may be too small to serve as a disk.
         is_spare = self._is_directory_new and any(each.id for each in listed.staying)
         state: Any = "leaves" if is_spare else "stays"
         return replace(recalled, folder=str(self.node.data_dir), state=state)
@@ -270,7 +266,7 @@ class DiskRoster(Roster):
                 log.info("{disk} is no disk of this node any more.", disk=self._name(disk))
         for disk in listed.disks:
             if all(disk.id != each.id for each in before.disks):
-                self._seen.pop(disk.folder, None)  # The last look may be from before its label.
+                self._seen.pop(disk.folder, None)  # The last probe may predate the label.
         self._emptied &= {disk.id for disk in listed.disks if disk.state != "stays"}
         self.on_change()
 

@@ -1,11 +1,10 @@
-"""Repairs damaged files from a disk that was given up.
+"""Repairs damaged files from a removed disk.
 
-1. Each chunk on the disk goes to the members that refer to it and have no intact copy.
-2. Each fragment goes to a holder that lacks its own, if the cluster's current record of the file
-   has that content. The usual rebuild does the rest.
+1. Each chunk is sent to the members that reference it and lack an intact copy.
+2. Each fragment of a current file version is sent to a holder that lacks one.
 
-No record is taken from the disk, so no deleted or replaced file can come back. Files whose
-only record is on the disk are reported by name.
+Records are never imported, so deleted or overwritten files cannot return. Files known only to the
+disk are reported by name.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ BATCH = 64
 FILES_AT_ONCE = 8
 REPORT_S = 1.0
 READ_S = 60.0
-"""Seconds after which a disk that does not answer ends the salvage."""
+"""The read timeout in seconds. A timeout aborts the salvage."""
 
 NAMED_MAX = 20
 
@@ -65,10 +64,10 @@ T = TypeVar("T")
 
 
 class SalvageRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """A folder to salvage."""
+    """A request to salvage a directory."""
 
     node: str
-    """The node, which must be the one that gets the request."""
+    """The name of the node that receives this request."""
 
     folder: str
     """The absolute path of a former disk or data directory of any node of this cluster."""
@@ -88,36 +87,35 @@ class SalvageProgress(msgspec.Struct):
     """The results of a salvage so far."""
 
     examined: int = 0
-    """Chunks that were found in the folder."""
+    """The number of chunks found in the directory."""
 
     chunks: int = 0
     """Missing or corrupt copies of chunks that were repaired."""
 
     fragments: int = 0
-    """Fragments that were taken over."""
+    """The number of fragments imported."""
 
     unlisted: int = 0
-    """Files in the folder of which the cluster knows nothing. They were deleted, or are lost."""
+    """The number of files on the disk that the cluster does not know: deleted or lost."""
 
     unlisted_files: list[UnlistedFile] = []
-    """Those of them that were found since the previous line."""
+    """The unknown files found since the previous progress line."""
 
     errors: list[str] = []
-    """The first reasons why something could not be salvaged."""
+    """The first errors that occurred."""
 
     is_done: bool = False
 
 
 @attrs.define(eq=False)
 class DiskSalvage:
-    """Salvages folders on this node, and answers other nodes that do."""
+    """Runs salvages on this node, and handles peers' salvage requests."""
 
     kernel: Kernel
     rebalance: FragmentRebalance
     _is_running: bool = False
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             ChunksUnused: lambda op: Deferred.fromCoroutine(self._find_unused(op)),
             AdoptFragment: lambda op: Deferred.fromCoroutine(self._adopt(op)),
@@ -182,7 +180,7 @@ class DiskSalvage:
 
 @attrs.define(eq=False)
 class _Run:
-    """One salvage. An error is noted, and the work goes on with the next chunk or file."""
+    """One salvage run. It records errors and continues with the next chunk or file."""
 
     kernel: Kernel
     rebalance: FragmentRebalance
@@ -190,7 +188,7 @@ class _Run:
     progress: SalvageProgress = attrs.field(factory=SalvageProgress)
     is_stopped: bool = False
     _reading: DeferredLock = attrs.field(factory=DeferredLock)
-    """With this, a disk that hangs blocks only one thread."""
+    """Serializes reads, so that a hung disk blocks only one thread."""
 
     _reporting: DeferredLock = attrs.field(factory=DeferredLock)
 
@@ -216,7 +214,7 @@ class _Run:
                 await self._in_batches(disk.list_chunks(name), partial(self._offer_chunks, disk))
             await self._in_batches(disk.list_files(), partial(self._offer_files, disk))
         for bucket_id in sorted(self.rebalance.plans.watched):
-            with suppress(DynamoError):  # This only hurries the rebuild.
+            with suppress(DynamoError):  # This only speeds up the rebuild.
                 await all_results(each.call(FragmentsLost(bucket_id)) for each in self._members())
 
     async def _in_batches(
@@ -301,7 +299,7 @@ class _Run:
                     raise NotReady(f"{holder.name} has not kept all chunks that it was sent.")
                 self.progress.fragments += 1
         finally:
-            with suppress(DynamoError):  # An upload also ends by itself.
+            with suppress(DynamoError):  # The pins also expire.
                 await holder.call(ChunksDiscard(tuple(sent), upload))
 
     async def _send(

@@ -17,7 +17,7 @@ from dynamo.text.phrases import printable, spoken_count
 
 
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
-    """Have a node salvage a folder. Raises `Failure` unless all that was needed could be taken."""
+    """Run a salvage on a node and print the result. Raises `Failure` if it is incomplete."""
     progress: dict[str, Any] = {}
     unlisted: dict[str, dict[str, str]] = {}
 

@@ -1,6 +1,7 @@
-"""Changes the list of this node's disks while it runs. Any of its processes can do that.
+"""Plans and applies changes to a running node's disk list.
 
-The supervisor reads the list, and the first member then asks the ring for what it says.
+Any process can write the list. The supervisor reads it, and the primary process then proposes the
+matching ring change.
 """
 
 from __future__ import annotations
@@ -62,26 +63,26 @@ class DiskChange(msgspec.Struct, forbid_unknown_fields=True):
     """A change of a node's disks. With both `add` and `remove`, one disk replaces the other."""
 
     node: str
-    """The node, which must be the one that gets the request."""
+    """The name of the node that receives this request."""
 
     add: str | None = None
-    """The absolute path of an empty folder. A folder that is a disk already is measured anew, and
-    stays if it was about to go."""
+    """The absolute path of an empty directory. An existing disk is measured again, and its pending
+    removal is cancelled."""
 
     remove: str | None = None
-    """The folder of a disk, or its name in `/v1/cluster`."""
+    """The path of the disk to remove, or its name in `/v1/cluster`."""
 
     size: int | None = None
-    """The bytes by which `add` gets its share. By default the room that the node can get there."""
+    """The capacity in bytes by which the added disk is weighted. Defaults to its usable space."""
 
     force: bool = False
-    """True to go on if the folder has no file system of its own, or if the files may not fit."""
+    """Proceed even if the directory shares a file system, or the data may not fit."""
 
     accept_loss: bool = False
-    """True to give up a dead disk although it may have the last copy of files."""
+    """Remove a failed disk even if it may hold the last replica of some files."""
 
     dry_run: bool = False
-    """True to change nothing."""
+    """Only return the plan."""
 
 
 class DiskPlan(msgspec.Struct):
@@ -89,30 +90,30 @@ class DiskPlan(msgspec.Struct):
 
     added: str | None
     removed: str | None
-    """The names of these disks in `/v1/cluster`."""
+    """The name of the removed disk in `/v1/cluster`."""
 
     size: int | None
-    """The size by which the added disk gets its share."""
+    """The capacity by which the added disk is weighted."""
 
     used: int
     """The size of all files, each counted once."""
 
     room_before: int | None
     room_after: int | None
-    """The size of the files that the cluster can hold in all. None if no disk tells its room."""
+    """The cluster's logical capacity after the change, or null if unknown."""
 
     limited_by: str | None
     """The node whose disk will be full first."""
 
     moved: int
     is_lost: bool
-    """True if the removed disk is dead, so that its copies come from other nodes."""
+    """True if the removed disk has failed, so that its data is rebuilt from other nodes."""
 
     loss: str | None
-    """The files that may be lost."""
+    """A description of the data that may be lost."""
 
     restarts: bool
-    """True if the node starts again, which it does at its first change of disks."""
+    """True if the node will restart, which happens only for its first disk change."""
 
     cancels_removal: bool = False
     """True if the added disk was being removed, and now stays."""
@@ -120,7 +121,7 @@ class DiskPlan(msgspec.Struct):
 
 @attrs.define(eq=False)
 class DiskService:
-    """The disks of this node. `data_dir` is the one of its first process."""
+    """Applies operators' disk changes. `data_dir` is the primary process's data directory."""
 
     kernel: Kernel
     data_dir: Path
@@ -130,13 +131,14 @@ class DiskService:
     _has_recalled: bool = False
 
     def start(self) -> None:
-        """Begin to watch for a ring that knows disks of this node, although it lists none."""
+        """Watch for a lost disk list: the ring has disks of this node, but the node lists none."""
         if not self.kernel.env.disks.listed:
             self.kernel.cluster.view.watch_ring(self._recall)
             self._recall()
 
     def _recall(self) -> None:
-        """Start again with an empty list. The supervisor then names the missing disks."""
+        """If the disk list was lost, restart with an empty one, so that missing disks are
+        reported."""
         view = self.kernel.cluster.view
         if not self._has_recalled and view.processes.has_disks(view.layout):
             self._has_recalled = True
@@ -209,7 +211,7 @@ class DiskService:
             )
 
     async def _refuse_twin(self, folder: str, seen: Sighting, listed: DiskList) -> None:
-        """Raise `Refused` if a folder has the label of a disk that is still in its own place."""
+        """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
         for disk in listed.disks:
             is_elsewhere = is_at(disk, seen) and disk.folder != folder
             if is_elsewhere and is_at(disk, await self._look_at(disk.folder)):
@@ -226,7 +228,7 @@ class DiskService:
 
 
 class _Draft:
-    """A change, with what this node knew when it was asked. Its methods may run in a thread."""
+    """A requested disk change with a snapshot of the cluster state, for use in a thread."""
 
     def __init__(
         self,
@@ -271,7 +273,7 @@ class _Draft:
         return measure(listed, uses, file_systems or {use.file_system for use in uses.values()})
 
     def _list_processes(self) -> DiskList:
-        """Return the list for a node that has had none."""
+        """Build a node's first disk list from its processes' directories."""
         names = set(self._layout.members_of(self._node))
         is_at_rest = all(self._layout.role(name) == "active" for name in names)
         if not (names and is_at_rest and names <= self._uses.keys()):
@@ -345,7 +347,8 @@ class _Draft:
         return new_disk(listed, folder, new_id(), self._in_ring, place)
 
     def make_plan(self, loss: str) -> DiskPlan:
-        """Return what the change does. Raise `Refused` if that needs a word of the operator."""
+        """Estimate the change's effect. Raise `Refused` if the data would not fit, unless
+        forced."""
         ring, members, old, new = self._ring, self._layout.next_members, self._old, self._new
         if not (own := on_host(members, self._node)):
             raise Refused("change_under_way", f"{self._node} is not in the ring, or leaves it.")
@@ -410,7 +413,7 @@ class _Draft:
         return loss
 
     def _find_whole(self) -> dict[str, int]:
-        """Return the bytes in full copies of each member that is up and lacks nothing."""
+        """Return the replicated bytes of each member that is healthy and has all its data."""
         failing = {
             member_name(name, disk.index)
             for name, member in self._up.items()

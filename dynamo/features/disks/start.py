@@ -1,7 +1,7 @@
-"""The list of a node's disks at its start, with the folders that `node.disks` has added.
+"""Builds a node's disk list at startup, adding new directories from `node.disks`.
 
-The setting never removes a disk. It makes an empty folder a disk only if that was never one, and
-if it cannot be an unmounted disk.
+The setting never removes a disk. An empty directory is added only if it has never been a disk and
+cannot be the mount point of an unmounted one.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from dynamo.kernel.storage.directory.opening import CONSENT
 from dynamo.kernel.storage.disk.files import make_private_folder, remedy
 
 ANSWER_S = 5.0
-"""Seconds for which a start waits for a look at the folders."""
+"""The timeout for probing disks, in seconds."""
 
 
 @attrs.frozen
@@ -40,12 +40,12 @@ class FoundDisks:
     """The disks with which a node starts."""
 
     listed: DiskList | None
-    """None if it has only its data directory."""
+    """None if the node uses only its data directory."""
 
     seen: dict[str, Sighting]
 
     warnings: tuple[str, ...]
-    """Sentences about folders in `node.disks` that are no disks."""
+    """Warnings about unusable entries in `node.disks`."""
 
 
 def find_disks(config: Config) -> FoundDisks:
@@ -71,7 +71,6 @@ def list_processes(data_dir: Path, indexes: Iterable[int]) -> DiskList:
 
 
 def new_id() -> str:
-    """Return the id for a new label."""
     return secrets.token_hex(8)
 
 
@@ -94,7 +93,7 @@ class _Start:
         is_new = self._stored is None and not listed.disks
         is_first, warnings = is_new and not self._has_store, []
         if is_new and self._has_store:
-            listed = self._processes  # They have the node's files.
+            listed = self._processes  # Their directories hold the existing data.
             if len(listed.disks) < self._config.node.processes:
                 why = "node.disks is not used until all of node.processes have their directories."
                 return FoundDisks(None, {}, (why,))
@@ -108,14 +107,14 @@ class _Start:
                         raise ConfigError("node.disks", str(refused)) from None
                     warnings.append(f"A folder in node.disks is not used: {refused}")
         if listed is self._processes:
-            # It may also have lost its list, so that its data directory must not become a disk.
+            # The list may have been lost, so do not turn the data directory into a disk.
             return FoundDisks(None, {}, tuple(warnings))
         listed = self._label_new(listed)
         folders.update_list(self._data_dir, lambda _: listed)
         return FoundDisks(listed, self._seen, tuple(warnings))
 
     def _refuse_lost_directory(self, listed: DiskList) -> None:
-        """Refuse to make new secrets for old files, if the data directory may be unmounted."""
+        """Fail if the data directory may be unmounted, rather than generate new secrets."""
         has_files = any(d.folder and self._seen[d.folder].has_store for d in listed.disks)
         consent = self._data_dir / CONSENT
         if has_files and not (self._has_store or other_seeds(self._config) or consent.exists()):
@@ -127,7 +126,7 @@ class _Start:
             )
 
     def _take(self, listed: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
-        """Return the new disk for a folder of the setting. Raise `Refused`."""
+        """Return a new disk for an entry of `node.disks`. Raises `Refused`."""
         how = f"`dynamo disk add {self._node} {folder}`"
         if folder in listed.seen:
             raise Refused("bad_folder", f"{folder} was a disk before. {how} makes it one again.")
@@ -136,7 +135,7 @@ class _Start:
         check_new_folder(folder, self._node, self._seen[folder])
         system = {self._seen[path].file_system for path in ("/", str(self._data_dir))}
         mounted = [path for path in self._named if self._seen[path].file_system not in system]
-        # If no folder has a disk of its own, somebody only tries the node out.
+        # Allow a trial setup in which no directory has its own file system.
         if folder not in mounted and (mounted or not is_first):
             raise Refused(
                 "bad_folder",
@@ -146,7 +145,7 @@ class _Start:
         return new_disk(listed, folder, new_id(), ())
 
     def _label_new(self, listed: DiskList) -> DiskList:
-        """Give the disks without a size one, and their labels."""
+        """Measure and label the new disks."""
         seen = {d.index: self._seen[d.folder] for d in listed.disks if d.folder}
         new = [disk.index for disk in listed.staying if disk.folder and not disk.size]
         uses = {

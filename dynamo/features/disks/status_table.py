@@ -16,12 +16,11 @@ _WORDS = {"joining": "joins", "leaving": "leaves", "restoring": "restores its da
 
 
 def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
-    """Return the disks that the nodes of `GET /v1/cluster` list, each with the name of its node."""
+    """Return (node name, disk) pairs from the members in `GET /v1/cluster`."""
     return [(member["name"], disk) for member in members for disk in member.get("disks", ())]
 
 
 def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
-    """Print a table of these disks, unless there are none."""
     if rows := [_row(node, disk) for node, disk in disks]:
         print_table(HEAD, rows, right="SIZE FREE USED COPIES")
 

@@ -1,1 +1,1 @@
-"""The rules for the disks of a node, without I/O."""
+"""Disk management logic without I/O."""

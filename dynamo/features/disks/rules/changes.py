@@ -1,4 +1,4 @@
-"""The changes of a list of disks that operators ask for, and the reasons to refuse them."""
+"""Validates and applies changes to a disk list."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from dynamo.kernel.hosts import PROCESSES_MAX, member_name
 from dynamo.text.phrases import spoken_names, spoken_size
 
 RESERVED_BYTES = 80 * 1024**2
-"""The room on each disk that new files do not get, so that deletes always work."""
+"""The space reserved on each disk so that deletes always succeed."""
 
 SIZE_MIN = 16 * 1024**2
 
 
 class Use(NamedTuple):
-    """The room in which a member keeps its copies, in bytes."""
+    """A member's file system, with its free and stored bytes."""
 
     file_system: str
     free: int
@@ -27,17 +27,17 @@ class Use(NamedTuple):
 
 
 def find_disk(listed: DiskList, node: str, name: str) -> ListedDisk:
-    """Return the disk with this folder, or with this name as a member. Raise `Refused`."""
+    """Find a disk by path or member name. Raises `Refused`."""
     named = [d for d in listed.disks if name in (d.folder, member_name(node, d.index))]
     if not named:
         known = spoken_names(d.folder or member_name(node, d.index) for d in listed.disks)
         raise Refused("no_such_disk", f"{node} has no disk {name}. Its disks are {known}.")
-    # A disk that was replaced is listed with its last folder until the ring is rid of it.
+    # A replaced disk keeps its path until it has left the ring, so prefer its successor.
     return min(named, key=lambda disk: disk.state == "lost")
 
 
 def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
-    """Raise `Refused` unless a folder can become a new disk."""
+    """Raise `Refused` unless a directory is usable as a new disk."""
     if seen.fault:
         why = f"{seen.fault}. Mount the disk, and make the folder on it"
     elif seen.unmounted:
@@ -66,26 +66,25 @@ def check_new_folder(folder: str, node: str, seen: Sighting) -> None:
 def new_disk(
     listed: DiskList, folder: str, disk_id: str, in_ring: Collection[int], place: int | None = None
 ) -> ListedDisk:
-    """Return a disk without a size. It has the lowest index that is neither listed nor `in_ring`.
+    """Return an unmeasured disk with the lowest unused index.
 
-    Without an id it is the data directory. `place` is that of a disk that it replaces.
+    An empty `disk_id` denotes the data directory. `place` is the slot of a disk being replaced.
     """
     free = set(range(1, PROCESSES_MAX)) - {disk.index for disk in listed.disks} - set(in_ring)
     if not free:
         raise Refused("too_many_disks", f"A node can have at most {PROCESSES_MAX - 1} disks.")
     index = min(free) if disk_id else 0
     if place is None:
-        # That of a disk which still leaves would make this one wait for its data.
+        # Avoid the slots of leaving disks, which would make this disk their replacement.
         places = set(range(PROCESSES_MAX)) - {disk.place for disk in listed.disks}
         place = index if index in places else min(places)
     return ListedDisk(index, 0, place, folder, id=disk_id)
 
 
 def measure(listed: DiskList, uses: Mapping[int, Use], file_systems: Collection[str]) -> DiskList:
-    """Return the list with new sizes for the disks on these file systems. `uses` is by index.
+    """Update the sizes of the disks on these file systems. `uses` is keyed by disk index.
 
-    A size is the room that the node can get, so that the files of other programs do not count.
-    The disks on one file system have equal parts of it.
+    A size excludes other programs' files. Disks on one file system share it equally.
     """
     for file_system in file_systems:
         users = {index: use for index, use in uses.items() if use.file_system == file_system}

@@ -1,7 +1,7 @@
-"""The list of a node's disks, and what a look at their folders says about each of them.
+"""A node's disk list, and the diagnosis of each disk from a probe of its directory.
 
-A disk is known by the random id in its label, and not by its path. So disks may swap their mount
-points, and an empty folder is never taken for one.
+Disks are identified by the random id in their label, so they can swap mount points, and an empty
+mount point is never mistaken for a disk.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 
 
 class Label(msgspec.Struct, frozen=True):
-    """The file that makes a folder a disk. The list can be made anew from the labels."""
+    """The contents of a disk's label file. The disk list can be rebuilt from the labels."""
 
     node: str
     id: str
@@ -28,18 +28,16 @@ class Label(msgspec.Struct, frozen=True):
 
 
 class ListedDisk(HostDisk, frozen=True):
-    """A disk in the list."""
+    """An entry of the disk list."""
 
     id: str = ""
-    """The id in its label. It is empty for the data directory, and for a disk of which only the
-    ring knows."""
+    """The label's id. Empty for the data directory, and for disks known only from the ring."""
 
     def label(self, node: str) -> Label:
-        """Return the label for this disk."""
         return Label(node, self.id, self.index, self.size, self.place)
 
     def with_fault(self, fault: str) -> HostDisk:
-        """Return the disk as the kernel and other nodes know it."""
+        """Return the `HostDisk` that is published to the kernel and to peers."""
         return HostDisk(self.index, self.size, self.place, self.folder, self.state, fault)
 
 
@@ -49,7 +47,7 @@ class DiskList(msgspec.Struct, frozen=True):
     disks: tuple[ListedDisk, ...] = ()
 
     seen: tuple[str, ...] = ()
-    """All folders that have been disks. No start makes one of them a disk again."""
+    """All paths that have ever been disks. Startup never initializes them again."""
 
     def put(self, *disks: ListedDisk) -> DiskList:
         """Return the list with these disks, in place of those with the same index."""
@@ -70,42 +68,41 @@ class DiskList(msgspec.Struct, frozen=True):
 
 @attrs.frozen(kw_only=True)
 class Sighting:
-    """The result of a look at a folder."""
+    """The result of probing a directory."""
 
     fault: str = ""
-    """The reason why it cannot be read, as in `HostDisk`, or ""."""
+    """Why the directory is unreadable, worded as `HostDisk.fault`, or ""."""
 
     label: Label | None = None
     has_store: bool = False
 
     member: str = ""
-    """The member whose chunks it has, if it has no label."""
+    """For an unlabeled directory, the member whose chunks it contains."""
 
     is_empty: bool = False
-    """True if it has nothing but a label, and what a new file system has."""
+    """True if the directory contains at most a label and `lost+found`."""
 
     is_read_only: bool = False
     is_writable: bool = True
 
     file_system: str = ""
-    """It is equal for folders that share their room (`DiskSpace.id`)."""
+    """Identifies the file system (`DiskSpace.id`)."""
 
     size: int = 0
     free: int = 0
 
     unmounted: str = ""
-    """The mount point above it that /etc/fstab names, if nothing is mounted there."""
+    """A mount point from /etc/fstab that contains the directory but is not mounted."""
 
 
 SILENT = Sighting(fault="does not answer")
-"""Stands for a look that has not ended in time."""
+"""The result of a probe that timed out."""
 
 
 def recall_disks(node: str, seen: Mapping[str, Sighting]) -> dict[int, ListedDisk]:
-    """Return the disks of a node as their labels tell, by index.
+    """Reconstruct a node's disks from their labels, by index.
 
-    An index that two folders claim is left out. One of them may be a disk that was given up, and
-    has files that were deleted since.
+    An index with two labels is omitted: one may be a removed disk that still has deleted files.
     """
     disks = [
         ListedDisk(label.index, label.size, label.place, folder, id=label.id)
@@ -117,9 +114,9 @@ def recall_disks(node: str, seen: Mapping[str, Sighting]) -> dict[int, ListedDis
 
 
 def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> DiskList:
-    """Return the list in which each disk has the folder that has its label now.
+    """Update each disk's path to where its label was found.
 
-    A disk of which only the ring knew gets the id of the label with its index.
+    A disk known only from the ring adopts the label with its index.
     """
     recalled = recall_disks(node, seen)
     for disk in listed.disks:
@@ -132,12 +129,12 @@ def follow_labels(listed: DiskList, node: str, seen: Mapping[str, Sighting]) -> 
 
 
 def is_at(disk: ListedDisk, seen: Sighting | None) -> bool:
-    """Return True if a folder has the label of this disk."""
+    """Return True if the probed directory has this disk's label."""
     return seen is not None and seen.label is not None and seen.label.id == disk.id
 
 
 def find_fault(disk: ListedDisk, node: str, seen: Sighting | None) -> str:
-    """Return why a disk cannot be used, from a look at its folder, or ""."""
+    """Return why a disk is unusable according to its probe, or ""."""
     if not disk.index:
         return ""  # Without its data directory a node does not run.
     if seen is None:

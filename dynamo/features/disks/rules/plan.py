@@ -1,7 +1,4 @@
-"""The effect of a change of disks: on the capacity, and on the data that moves.
-
-The sizes are estimates. They assume that the files are spread evenly over the partitions.
-"""
+"""Estimates capacity and data movement for a disk change, assuming evenly spread data."""
 
 from __future__ import annotations
 
@@ -18,16 +15,16 @@ from dynamo.kernel.ring.ring import Ring
 
 @attrs.frozen
 class Room:
-    """The bytes of files that a ring can hold in all, and the host whose disk is full first."""
+    """A ring's logical capacity in bytes, and the host that fills up first."""
 
     size: int
     limited_by: str
 
 
 def find_room(ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]) -> Room | None:
-    """Return the room of a ring, or None if that of no member is known.
+    """Return a ring's capacity, or None if no member's is known.
 
-    `uses` and `shares` are by member. A disk that is away counts with its size.
+    `uses` and `shares` are keyed by member. A disk that is down counts with its nominal size.
     """
     room: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
     for use in uses.values():
@@ -49,9 +46,9 @@ def find_room(ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]) 
 
 
 def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, float]:
-    """Return the room that each member needs for a byte of files such as the present ones.
+    """Return the bytes that each member stores per logical byte, for the current mix of data.
 
-    `plain` is the size of those that have full copies.
+    `plain` is the logical size of the replicated files.
     """
     load, total = coded.load(ring), plain + coded.size
     copied = plain / total if total else 1.0
@@ -62,14 +59,14 @@ def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, 
 
 
 def estimate_files(ring: Ring, stored: Mapping[str, int]) -> int:
-    """Return the bytes of all files, from what those members have `stored` that lack nothing."""
+    """Extrapolate the logical size of all files from the bytes `stored` by complete members."""
     known = [name for name in stored if ring.has_member(name)]
     owned = sum(map(ring.partitions_owned, known))
     return sum(stored[name] for name in known) * ring.partitions // owned if owned else 0
 
 
 def count_moves(before: Ring, after: Ring) -> int:
-    """Return how many copies of partitions get another owner."""
+    """Return the number of partition replicas that change owner."""
     copies = min(before.copies, len(before.hosts))
     return sum(
         len(set(after.owners(partition, copies)) - set(before.owners(partition, copies)))
